@@ -1,6 +1,7 @@
 //! The benchmark cases. Each starts its own servers and measures some rows of the
 //! [table](crate::table).
 
+mod clients;
 mod growth;
 mod held;
 mod instructions;
@@ -23,6 +24,8 @@ const ONE_HOP: Duration = Duration::from_micros(400);
 /// A group of measurements that can be selected on the command line.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, clap::ValueEnum)]
 pub enum BenchCase {
+    /// Cycles of four client libraries on Redis, each against the usual library of its language.
+    Clients,
     /// Cycles, throughput and the hand-over on Redis, against redsync.
     Redis,
     /// Cycles and the hand-over on Postgres, against advisory locks with pgx.
@@ -45,6 +48,7 @@ impl BenchCase {
     /// Measures the rows of this case.
     pub async fn run(self, bench: &mut Bench) -> Result<(), Error> {
         match self {
+            Self::Clients => clients::measure(bench).await,
             Self::Redis => redis::measure(bench).await,
             Self::Postgres => postgres::measure(bench).await,
             Self::Etcd => stores::measure_etcd(bench).await,

@@ -39,7 +39,7 @@ pub(crate) fn draw_ratios(results: &BenchResults) -> Result<String, Error> {
     rows.reverse();
     let ticks = vec![0.25, 0.5, 1.0, 2.0, 4.0, 8.0];
 
-    render((760, 380), |canvas| {
+    render((760, 520), |canvas| {
         let mut chart = ChartBuilder::on(canvas)
             .caption("Time of a cycle, relative to a lock library", (FONT, 20))
             .margin(16)

@@ -22,6 +22,10 @@ use crate::{
 /// acquire wait for the previous release. An application does other things between its locks.
 pub(crate) const THINK_TIME: Duration = Duration::from_millis(2);
 
+/// How long [`Workload::HeldKey`] holds each lock. A client's other threads fall asleep meanwhile,
+/// as they do during real work.
+const HOLD_TIME: Duration = Duration::from_millis(1);
+
 /// The number of callers in [`Workload::Throughput`].
 const CONNECTIONS: usize = 64;
 
@@ -33,7 +37,9 @@ const SETTLE_TIME: Duration = Duration::from_millis(1_200);
 pub(crate) enum Workload {
     /// One caller with think time, and a fresh key each time. The result is a time.
     FreshKey,
-    /// The same, with one key.
+    /// The same, with a short pause before each release.
+    HeldKey,
+    /// One caller with think time, and one key.
     SameKey,
     /// Many callers without think time, and a fresh key each time. The result is a rate.
     Throughput,
@@ -112,12 +118,14 @@ impl Comparison<'_> {
     ) -> Result<Round, Error> {
         let millis = settings.round_duration.as_millis();
         let (cycles, value, parts) = match self.workload {
-            Workload::FreshKey | Workload::SameKey => {
+            Workload::FreshKey | Workload::HeldKey | Workload::SameKey => {
                 let is_same_key = self.workload == Workload::SameKey;
                 let key = if is_same_key { self.row } else { "" };
                 let (count, think_us) = (settings.cycles / 10, THINK_TIME.as_micros());
+                let is_held = self.workload == Workload::HeldKey;
+                let hold_us = if is_held { HOLD_TIME.as_micros() } else { 0 };
 
-                let command = format!("cycles {client} {count} {think_us} {key}");
+                let command = format!("cycles {client} {count} {think_us} {hold_us} {key}");
                 let [acquire, release, total] = peer.send(&command).await?;
                 (f64::from(count), total, Some([acquire, release]))
             }

@@ -3,6 +3,7 @@
 
 use std::{
     fmt::Display,
+    fs,
     path::{Path, PathBuf},
     process::{Command, Stdio},
 };
@@ -34,21 +35,74 @@ impl PeerProcess {
         Self::start(&mut tokio::process::Command::new(program))
     }
 
-    /// Starts the Java program. Downloads its dependencies on first use.
+    /// Builds and starts the Java program.
     pub(crate) fn java(bench: &Bench) -> Result<Self, Error> {
-        let packages = bench.dir.join("curator");
-        if !packages.exists() {
-            run_command(
-                Command::new("mvn")
-                    .args(["-q", "-B", "dependency:copy-dependencies"])
-                    .arg(format!("-DoutputDirectory={}", packages.display()))
-                    .current_dir(source_dir().join("java")),
-            )?;
-        }
+        let dir = bench.dir.join("java-peer");
+        run_command(
+            Command::new("mvn")
+                .args(["-q", "-B", "dependency:copy-dependencies"])
+                .arg(format!("-DoutputDirectory={}", dir.display()))
+                .current_dir(source_dir().join("java")),
+        )?;
 
-        let mut java = tokio::process::Command::new("java");
-        java.arg("-cp").arg(packages.join("*"));
-        Self::start(java.arg(source_dir().join("java/Peer.java")))
+        let mut sources = vec![source_dir().join("java/Peer.java")];
+        for entry in fs::read_dir(client_dir("java/client/src/main/java/dev/pawl/client"))? {
+            sources.push(entry?.path());
+        }
+        let class_path = format!("{0}:{0}/*", dir.display());
+        run_command(
+            Command::new("javac")
+                .args(["-proc:none", "-cp", &class_path, "-d"])
+                .arg(&dir)
+                .args(sources),
+        )?;
+
+        Self::start(tokio::process::Command::new("java").args(["-cp", &class_path, "Peer"]))
+    }
+
+    /// Installs the dependencies of the Python program, and starts it.
+    pub(crate) fn python(bench: &Bench) -> Result<Self, Error> {
+        let (dir, source) = (bench.dir.join("python-peer"), source_dir().join("python"));
+        if !dir.join("bin/pip").exists() {
+            run_command(Command::new("python3").args(["-m", "venv"]).arg(&dir))?;
+        }
+        run_command(
+            Command::new(dir.join("bin/pip"))
+                .args(["install", "--requirement"])
+                .arg(source.join("requirements.txt")),
+        )?;
+
+        Self::start(
+            tokio::process::Command::new(dir.join("bin/python"))
+                .arg(source.join("peer.py"))
+                .env("PYTHONPATH", client_dir("python/src")),
+        )
+    }
+
+    /// Builds the TypeScript client, and starts the program for Node.js.
+    pub(crate) fn node(bench: &Bench) -> Result<Self, Error> {
+        let (dir, client) = (bench.dir.join("node-peer"), client_dir("typescript"));
+        let with_node = client.join("with-node");
+        let npm = |dir: &Path, arguments: &[&str]| {
+            let mut command = Command::new(&with_node);
+            run_command(command.arg("npm").args(arguments).current_dir(dir))
+        };
+
+        // Node.js looks for packages beside the program.
+        fs::create_dir_all(&dir)?;
+        for name in ["package.json", "peer.mjs"] {
+            fs::copy(source_dir().join("node").join(name), dir.join(name))?;
+        }
+        npm(&dir, &["install", "--no-audit", "--ignore-scripts"])?;
+        npm(&client, &["ci", "--no-audit", "--prefer-offline"])?;
+        npm(&client, &["run", "build"])?;
+
+        Self::start(
+            tokio::process::Command::new(&with_node)
+                .arg("node")
+                .arg(dir.join("peer.mjs"))
+                .arg(client.join("dist/index.js")),
+        )
     }
 
     fn start(command: &mut tokio::process::Command) -> Result<Self, Error> {
@@ -96,6 +150,11 @@ impl PeerProcess {
 
 fn source_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("peers")
+}
+
+/// Returns a path below the directory of the client libraries.
+fn client_dir(path: &str) -> PathBuf {
+    source_dir().join("../../clients").join(path)
 }
 
 /// Runs a command to completion. If it fails, the error contains its output.

@@ -19,13 +19,19 @@ enum TargetBound {
 type TableRow = (&'static str, &'static str, &'static str, TargetBound);
 
 #[rustfmt::skip]
-const ROWS: [TableRow; 31] = [
+const ROWS: [TableRow; 37] = [
+    ("python-hop-fresh", "Python client, one hop: fresh key", "x", AtMost(0.85)),
+    ("node-hop-fresh", "Node.js client, one hop: fresh key", "x", AtMost(0.85)),
+    ("java-hop-fresh", "Java client, one hop: fresh key", "x", AtMost(0.85)),
+    ("go-hop-fresh", "Go client, one hop: fresh key", "x", AtMost(0.85)),
+    ("python-local-fresh", "Python client, loopback: fresh key", "x", Unbounded),
+    ("node-local-fresh", "Node.js client, loopback: fresh key", "x", Unbounded),
+    ("java-local-fresh", "Java client, loopback: fresh key", "x", Unbounded),
+    ("go-local-fresh", "Go client, loopback: fresh key", "x", Unbounded),
     ("redis-hop-fresh", "Redis, one hop: fresh key", "x", AtMost(0.75)),
-    ("redis-hop-fresh-go", "Redis, one hop: fresh key, Go client", "x", AtMost(0.8)),
     ("redis-hop-same", "Redis, one hop: same key", "x", Unbounded),
     ("redis-hop-handover", "Redis, one hop: hand-over", "x", AtMost(0.05)),
     ("redis-local-fresh", "Redis, loopback: fresh key", "x", AtMost(1.3)),
-    ("redis-local-fresh-go", "Redis, loopback: fresh key, Go client", "x", Unbounded),
     ("redis-local-same", "Redis, loopback: same key", "x", AtMost(0.6)),
     ("redis-local-throughput", "Redis, loopback: throughput of 64 callers, fresh keys", "x", AtLeast(0.8)),
     ("redis-local-throughput-go", "Redis, loopback: the same, Go client", "x", Unbounded),
@@ -53,15 +59,21 @@ const ROWS: [TableRow; 31] = [
     ("program", "Size of the program", " MB", Unbounded),
 ];
 
+/// The prefix of each client library's rows, its language, and the library that it is compared to.
+const CLIENTS: [(&str, &str, &str); 4] = [
+    ("python", "Python", "redis-py"),
+    ("node", "Node.js", "redlock"),
+    ("java", "Java", "Redisson"),
+    ("go", "Go", "redsync"),
+];
+
 /// The ids of the rows in the summary for users, with descriptions that need no further context.
 #[rustfmt::skip]
-const SUMMARY_ROWS: [(&str, &str); 17] = [
-    ("redis-hop-fresh", "**A cycle on Redis, one hop away**"),
-    ("redis-hop-fresh-go", "The same with the Go client"),
+const SUMMARY_ROWS: [(&str, &str); 15] = [
+    ("redis-hop-fresh", "A cycle on Redis, one hop away"),
     ("redis-hop-same", "The same key again"),
     ("redis-hop-handover", "From a release to a waiter in another pod, on Redis"),
     ("redis-local-fresh", "A cycle on Redis on the same machine"),
-    ("redis-local-fresh-go", "The same with the Go client"),
     ("redis-local-throughput", "Throughput of 64 callers there (more is better)"),
     ("redis-local-throughput-go", "The same with the Go client"),
     ("postgres-hop-fresh", "A cycle on Postgres, one hop away"),
@@ -87,14 +99,16 @@ pub(crate) fn has_row(id: &str) -> bool {
 /// fresh key.
 pub(crate) fn fresh_key_rows(results: &BenchResults) -> Vec<(&'static str, &Measurement)> {
     ROWS.into_iter()
-        .filter(|(id, ..)| id.ends_with("-fresh") || id.ends_with("-fresh-go"))
+        .filter(|(id, ..)| id.ends_with("-fresh"))
         .filter_map(|(id, description, ..)| Some((description, results.figures.get(id)?)))
         .collect()
 }
 
 /// Renders the summary for users as Markdown, without targets.
 pub fn render_summary(results: &BenchResults) -> String {
-    let mut text = "| | result | backend calls | details |\n|---|---|---|---|\n".to_owned();
+    let mut text = render_clients(results);
+    text +=
+        "\n| with a minimal HTTP client | result | backend calls | details |\n|---|---|---|---|\n";
     for (id, description) in SUMMARY_ROWS {
         if let Some(((_, _, unit, _), measurement)) = find_row(id).zip(results.figures.get(id)) {
             let result = format_range(measurement, unit)
@@ -106,6 +120,25 @@ pub fn render_summary(results: &BenchResults) -> String {
     }
 
     text + "\nThe machine: " + &results.machine + ".\n"
+}
+
+/// Renders the median and the range of each client library, at both distances.
+fn render_clients(results: &BenchResults) -> String {
+    let mut text = "| client | compared to | Redis one hop away | Redis on the same machine |\n\
+                    |---|---|---|---|\n"
+        .to_owned();
+
+    for (prefix, language, reference) in CLIENTS {
+        let [hop, local] = ["hop", "local"].map(|place| {
+            let measurement = results.figures.get(&format!("{prefix}-{place}-fresh"))?;
+            let (median, range) = (measurement.value, format_range(measurement, "x")?);
+            Some(format!("**{}x** ({range})", format_number(median)))
+        });
+        if let Some((hop, local)) = hop.zip(local) {
+            let _ = writeln!(text, "| {language} | {reference} | {hop} | {local} |");
+        }
+    }
+    text
 }
 
 /// Renders all rows, and the growth of a sidecar, as Markdown.

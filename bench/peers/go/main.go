@@ -2,10 +2,12 @@
 //
 // Each line on standard input is a command, and is answered with `done` and its results:
 //
-//	open NAME KIND ADDRESS          creates a client
-//	cycles NAME COUNT THINK [KEY]   median µs of an acquire, of a release, and of both
-//	load NAME CONNECTIONS MILLIS    number of cycles, each on a fresh key
-//	handover NAME NAME MILLIS       number of hand-overs, and their median µs
+//	open NAME KIND ADDRESS               creates a client
+//	cycles NAME COUNT THINK HOLD [KEY]   median µs of an acquire, of a release, and of both
+//	load NAME CONNECTIONS MILLIS         number of cycles, each on a fresh key
+//	handover NAME NAME MILLIS            number of hand-overs, and their median µs
+//
+// THINK and HOLD are the µs before each acquire and before each release. Neither is measured.
 package main
 
 import (
@@ -26,8 +28,8 @@ func main() {
 		case "open":
 			clients[words[1]] = open(words[2], words[3])
 		case "cycles":
-			thinkTime := time.Duration(number(words[3])) * time.Microsecond
-			results = cycles(clients[words[1]], number(words[2]), thinkTime, strings.Join(words[4:], ""))
+			count, key := number(words[2]), strings.Join(words[5:], "")
+			results = cycles(clients[words[1]], count, micros(words[3]), micros(words[4]), key)
 		case "load":
 			results = load(clients[words[1]], number(words[2]), millis(words[3]))
 		case "handover":
@@ -41,6 +43,10 @@ func main() {
 
 func number(word string) int {
 	return must(strconv.Atoi(word))
+}
+
+func micros(word string) time.Duration {
+	return time.Duration(number(word)) * time.Microsecond
 }
 
 func millis(word string) time.Duration {

@@ -26,7 +26,7 @@ func medianMicros(times []time.Duration) float64 {
 
 // cycles measures how long a caller waits, with a pause before each cycle. An empty sameKey means a
 // fresh key each time.
-func cycles(lock client, count int, thinkTime time.Duration, sameKey string) []any {
+func cycles(lock client, count int, thinkTime, holdTime time.Duration, sameKey string) []any {
 	var acquires, releases, totals []time.Duration
 	for range count {
 		key := sameKey
@@ -38,12 +38,15 @@ func cycles(lock client, count int, thinkTime time.Duration, sameKey string) []a
 		start := time.Now()
 		release := lock(0, key)
 		acquired := time.Since(start)
+		time.Sleep(holdTime)
+
+		start = time.Now()
 		release()
-		total := time.Since(start)
+		released := time.Since(start)
 
 		acquires = append(acquires, acquired)
-		releases = append(releases, total-acquired)
-		totals = append(totals, total)
+		releases = append(releases, released)
+		totals = append(totals, acquired+released)
 	}
 	return []any{medianMicros(acquires), medianMicros(releases), medianMicros(totals)}
 }

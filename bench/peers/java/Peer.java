@@ -1,3 +1,4 @@
+import dev.pawl.client.PawlClient;
 import java.io.BufferedInputStream;
 import java.io.IOException;
 import java.io.InputStream;
@@ -10,10 +11,12 @@ import java.util.concurrent.locks.LockSupport;
 import org.apache.curator.framework.CuratorFrameworkFactory;
 import org.apache.curator.framework.recipes.locks.InterProcessMutex;
 import org.apache.curator.retry.ExponentialBackoffRetry;
+import org.redisson.Redisson;
+import org.redisson.config.Config;
 
 /**
- * Runs and times the cycles of Apache Curator and of a lean client for Pawl in one process. It has
- * the commands {@code open} and {@code cycles} of the Go program next to it.
+ * Runs and times the cycles of several lock clients for Java in one process. It has the commands
+ * {@code open} and {@code cycles} of the Go program next to it.
  */
 final class Peer {
   /** Acquires a key, and returns what releases it. */
@@ -21,6 +24,7 @@ final class Peer {
     AutoCloseable lock(String key) throws Exception;
   }
 
+  private static final long PID = ProcessHandle.current().pid();
   private static long lastKey;
 
   public static void main(String[] args) throws Exception {
@@ -28,34 +32,49 @@ final class Peer {
     for (var lines = new Scanner(System.in); lines.hasNextLine(); ) {
       String[] words = lines.nextLine().split(" ");
       if (words[0].equals("open")) {
-        clients.put(words[1], words[2].equals("lean") ? new Lean(words[3]) : curator(words[3]));
+        clients.put(words[1], open(words[2], words[3]));
         System.out.println("done");
       } else {
         int count = Integer.parseInt(words[2]);
         long thinkNanos = Long.parseLong(words[3]) * 1000;
-        String sameKey = words.length > 4 ? words[4] : null;
-        System.out.println("done " + cycles(clients.get(words[1]), count, thinkNanos, sameKey));
+        long holdNanos = Long.parseLong(words[4]) * 1000;
+        String sameKey = words.length > 5 ? words[5] : null;
+        Client client = clients.get(words[1]);
+        System.out.println("done " + cycles(client, count, thinkNanos, holdNanos, sameKey));
       }
     }
     System.exit(0);
   }
 
-  private static String cycles(Client client, int count, long thinkNanos, String sameKey)
-      throws Exception {
+  private static Client open(String kind, String address) throws IOException {
+    return switch (kind) {
+      case "lean" -> new Lean(address);
+      case "pawl" -> PawlClient.builder().url("http://" + address).build()::lock;
+      case "curator" -> curator(address);
+      case "redisson" -> redisson(address);
+      default -> throw new IllegalArgumentException("no such kind of client: " + kind);
+    };
+  }
+
+  private static String cycles(
+      Client client, int count, long thinkNanos, long holdNanos, String sameKey) throws Exception {
     long[] acquires = new long[count];
     long[] releases = new long[count];
     long[] totals = new long[count];
 
     for (int i = 0; i < count; i++) {
-      String key = sameKey != null ? sameKey : "fresh/" + ++lastKey;
+      String key = sameKey != null ? sameKey : "fresh/" + PID + "/" + ++lastKey;
       LockSupport.parkNanos(thinkNanos);
 
       long start = System.nanoTime();
       AutoCloseable lock = client.lock(key);
       acquires[i] = System.nanoTime() - start;
+      LockSupport.parkNanos(holdNanos);
+
+      start = System.nanoTime();
       lock.close();
-      totals[i] = System.nanoTime() - start;
-      releases[i] = totals[i] - acquires[i];
+      releases[i] = System.nanoTime() - start;
+      totals[i] = acquires[i] + releases[i];
     }
     return medianMicros(acquires) + " " + medianMicros(releases) + " " + medianMicros(totals);
   }
@@ -72,6 +91,17 @@ final class Peer {
       var mutex = new InterProcessMutex(client, "/curator/" + key);
       mutex.acquire();
       return mutex::release;
+    };
+  }
+
+  private static Client redisson(String address) {
+    var config = new Config();
+    config.useSingleServer().setAddress("redis://" + address);
+    var client = Redisson.create(config);
+    return key -> {
+      var lock = client.getLock(key);
+      lock.lock();
+      return lock::unlock;
     };
   }
 

@@ -93,7 +93,8 @@ async fn measure_server_cpu(
     let mut micros = Vec::new();
     for client in ["advisory", "pgx"] {
         let work = async {
-            let result = peer.send::<3>(&format!("cycles {client} {cycles} 0")).await;
+            let command = format!("cycles {client} {cycles} 0 0");
+            let result = peer.send::<3>(&command).await;
             // Include the releases of the keys that the sidecar has retained.
             sleep(Duration::from_millis(1_200)).await;
             result

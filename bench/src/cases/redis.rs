@@ -26,7 +26,6 @@ pub(super) async fn measure(bench: &mut Bench) -> Result<(), Error> {
             relay_port,
             [
                 ("fresh", FreshKey, "lean"),
-                ("fresh-go", FreshKey, "go"),
                 ("same", SameKey, "lean"),
                 ("handover", Handover, "lean"),
             ]
@@ -37,7 +36,6 @@ pub(super) async fn measure(bench: &mut Bench) -> Result<(), Error> {
             redis.port(),
             &[
                 ("fresh", FreshKey, "lean"),
-                ("fresh-go", FreshKey, "go"),
                 ("same", SameKey, "lean"),
                 ("throughput", Throughput, "lean"),
                 ("throughput-go", Throughput, "go"),

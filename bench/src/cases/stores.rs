@@ -54,7 +54,7 @@ async fn measure(
 
         // Warm up the JIT compilers of Java.
         for client in ["lean", theirs] {
-            let command = format!("cycles {client} {} 0", bench.settings.cycles);
+            let command = format!("cycles {client} {} 0 0", bench.settings.cycles);
             peer.send::<3>(&command).await?;
         }
 

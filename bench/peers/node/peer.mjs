@@ -1,0 +1,71 @@
+// Runs and times the cycles of Pawl's TypeScript client and of redlock in one process. It has the
+// commands `open` and `cycles` of the Go program next to it, with fresh keys only.
+//
+// Its argument is the path of the compiled client.
+
+import { createInterface } from "node:readline";
+import { setTimeout } from "node:timers/promises";
+import Redis from "ioredis";
+import Redlock from "redlock";
+
+const { Client } = await import(process.argv[2]);
+
+const KINDS = {
+  pawl(address) {
+    const locks = new Client({ url: `http://${address}` });
+    return (key) => locks.lock(key);
+  },
+  redlock(address) {
+    const redlock = new Redlock([new Redis(`redis://${address}`)]);
+    return (key) => redlock.acquire([key], 10_000);
+  },
+};
+
+let lastKey = 0;
+
+/** Returns the median µs of an acquire, of a release, and of both. */
+async function cycles(acquire, count, thinkUs, holdUs) {
+  const [acquires, releases, totals] = [[], [], []];
+
+  for (let cycle = 0; cycle < count; cycle++) {
+    const key = `fresh/${process.pid}/${++lastKey}`;
+    await pause(thinkUs);
+
+    let start = performance.now();
+    const lock = await acquire(key);
+    const acquired = performance.now() - start;
+    await pause(holdUs);
+
+    start = performance.now();
+    await lock.release();
+    const released = performance.now() - start;
+
+    acquires.push(acquired);
+    releases.push(released);
+    totals.push(acquired + released);
+  }
+
+  return [acquires, releases, totals].map((times) => 1000 * median(times));
+}
+
+async function pause(micros) {
+  if (micros > 0) {
+    await setTimeout(micros / 1000);
+  }
+}
+
+function median(values) {
+  return values.toSorted((a, b) => a - b)[Math.floor(values.length / 2)];
+}
+
+const clients = new Map();
+for await (const line of createInterface({ input: process.stdin })) {
+  const [command, name, ...words] = line.split(" ");
+  if (command === "open") {
+    clients.set(name, KINDS[words[0]](words[1]));
+    console.log("done");
+  } else {
+    console.log("done", ...(await cycles(clients.get(name), ...words.map(Number))));
+  }
+}
+process.exit(0);
