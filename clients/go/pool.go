@@ -9,6 +9,7 @@ import (
 	"net/http"
 	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
@@ -23,6 +24,8 @@ const (
 // goroutine: an http.Transport would pass each one through two more. No proxy variable applies.
 type pool struct {
 	network, address string
+	// isClosing lasts from closeIdle to the next request, because a stream may end in between.
+	isClosing atomic.Bool
 
 	mu   sync.Mutex
 	idle []*pooledConn
@@ -36,6 +39,7 @@ type pooledConn struct {
 
 // take returns an idle connection, or else a new one.
 func (p *pool) take(ctx context.Context) (*pooledConn, error) {
+	p.isClosing.Store(false)
 	for conn := p.pop(); conn != nil; conn = p.pop() {
 		if conn.isUsable() {
 			return conn, nil
@@ -84,6 +88,7 @@ func (p *pool) roundTrip(
 }
 
 func (p *pool) closeIdle() {
+	p.isClosing.Store(true)
 	for conn := p.pop(); conn != nil; conn = p.pop() {
 		_ = conn.Close()
 	}
@@ -104,7 +109,7 @@ func (p *pool) put(conn *pooledConn) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 
-	hasRoom := len(p.idle) < maxIdleConnections
+	hasRoom := len(p.idle) < maxIdleConnections && !p.isClosing.Load()
 	if hasRoom {
 		p.idle = append(p.idle, conn)
 	}
