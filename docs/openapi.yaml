@@ -37,7 +37,8 @@ paths:
         its sending half.
 
         With `Accept: text/event-stream` the lease lives as long as the connection: events `queued`, `granted`,
-        `renewed`, `uncertain`, `lost`, and `failed` (a problem) when the wait is over after `queued` was told.
+        `renewed`, `uncertain`, `lost`, `failing` (a problem) while a waiter's backend calls fail, and `failed` (a problem)
+        when the wait is over after an earlier event.
       parameters:
         - $ref: "#/components/parameters/idempotencyKey"
       requestBody:
@@ -96,6 +97,7 @@ paths:
         "401": { $ref: "#/components/responses/Unauthorized" }
         "403": { $ref: "#/components/responses/Forbidden" }
         "404": { $ref: "#/components/responses/NoPolicy" }
+        "429": { $ref: "#/components/responses/TooMany" }
         "503": { $ref: "#/components/responses/Unavailable" }
         "4XX": { $ref: "#/components/responses/Refused" }
         "5XX": { $ref: "#/components/responses/Refused" }
@@ -118,6 +120,7 @@ paths:
         "400": { $ref: "#/components/responses/BadRequest" }
         "401": { $ref: "#/components/responses/Unauthorized" }
         "404": { $ref: "#/components/responses/NoPolicy" }
+        "429": { $ref: "#/components/responses/TooMany" }
         "4XX": { $ref: "#/components/responses/Refused" }
         "5XX": { $ref: "#/components/responses/Refused" }
 
@@ -187,6 +190,7 @@ paths:
         "400": { $ref: "#/components/responses/BadRequest" }
         "401": { $ref: "#/components/responses/Unauthorized" }
         "404": { $ref: "#/components/responses/NoPolicy" }
+        "429": { $ref: "#/components/responses/TooMany" }
         "4XX": { $ref: "#/components/responses/Refused" }
         "5XX": { $ref: "#/components/responses/Refused" }
 
@@ -257,8 +261,11 @@ paths:
           description: How long to queue for the key. Default `acquire.wait`, at most `acquire.maxWait`.
           schema: { $ref: "#/components/schemas/Duration" }
       responses:
-        "204":
+        "200":
           description: The key has no mark any more, or had none.
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/ForgottenMark" }
         "400": { $ref: "#/components/responses/BadRequest" }
         "401": { $ref: "#/components/responses/Unauthorized" }
         "403": { $ref: "#/components/responses/Forbidden" }
@@ -323,6 +330,7 @@ paths:
         "404": { $ref: "#/components/responses/NoLease" }
         "410": { $ref: "#/components/responses/Gone" }
         "422": { $ref: "#/components/responses/Unprocessable" }
+        "429": { $ref: "#/components/responses/TooMany" }
         "503": { $ref: "#/components/responses/Unavailable" }
         "4XX": { $ref: "#/components/responses/Refused" }
         "5XX": { $ref: "#/components/responses/Refused" }
@@ -381,6 +389,7 @@ paths:
         "401": { $ref: "#/components/responses/Unauthorized" }
         "404": { $ref: "#/components/responses/NoLease" }
         "410": { $ref: "#/components/responses/Gone" }
+        "429": { $ref: "#/components/responses/TooMany" }
         "4XX": { $ref: "#/components/responses/Refused" }
         "5XX": { $ref: "#/components/responses/Refused" }
 
@@ -648,7 +657,7 @@ components:
       required: [fencingToken, reason]
       properties:
         fencingToken: { $ref: "#/components/schemas/FencingToken" }
-        reason: { description: "Why, for the sidecar's log.", type: string, minLength: 1, maxLength: 500 }
+        reason: { description: "Why, for the sidecar's log and the owner's `lost` event.", type: string, minLength: 1, maxLength: 500 }
 
     # A later version may add fields to any response. Some generators refuse those unless
     # `additionalProperties` is explicitly true.
@@ -860,6 +869,12 @@ components:
           description: How many policies are left out because the request lacks the pod's token.
           type: integer
           minimum: 0
+    ForgottenMark:
+      type: object
+      additionalProperties: true
+      required: [forgotten]
+      properties:
+        forgotten: { description: How many occurrences the mark listed., type: integer, minimum: 0 }
     BrokenLease:
       type: object
       additionalProperties: true
@@ -874,11 +889,11 @@ components:
       type: object
       required: [event, data]
       properties:
-        event: { type: string, enum: [queued, granted, renewed, uncertain, lost, released, failed] }
+        event: { type: string, enum: [queued, failing, granted, renewed, uncertain, lost, released, failed] }
         data: { type: string }
       description: |
         Server-sent events; this is one of them. `data` is JSON: of `queued` `{"position"}`, of `granted` the grant, of `renewed` and
-        `uncertain` `{"expiresInMs","validUntil"}`, of `lost` `{"reason","detail"}`, of `released` `{}`, of `failed` a
+        `uncertain` `{"expiresInMs","validUntil"}`, of `lost` `{"reason","detail"}`, of `released` `{}`, of `failing` and `failed` a
         problem. A comment comes every 15 s at least.
 
     Problem:
@@ -898,6 +913,7 @@ components:
         reason: { type: string }
         traceId: { type: string, pattern: "^[0-9a-f]{32}$" }
         field: { type: string }
+        maxMs: { $ref: "#/components/schemas/Millis" }
         key: { $ref: "#/components/schemas/Key" }
         done:
           description: The run that succeeded, or only its name if it is not the newest.

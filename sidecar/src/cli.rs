@@ -20,6 +20,7 @@ use crate::{
     engine::{EngineLimits, OnTerm},
     file_access::FileAccess,
     policy::PolicyTrust,
+    private,
 };
 use policy_source::PolicySourceArgs;
 
@@ -297,7 +298,14 @@ impl SidecarConfig {
     /// `--version`, or 64 for an invalid configuration.
     pub fn from_args(args: impl IntoIterator<Item = OsString>) -> Result<Self, ExitCode> {
         let args: Args = cli::parse(args)?;
-        Self::try_from(args).map_err(|error| error.report(PROGRAM))
+        let is_private = args.policies.is_private();
+        Self::try_from(args).map_err(|error| {
+            if is_private {
+                private::announce_error(&error)
+            } else {
+                error.report(PROGRAM)
+            }
+        })
     }
 }
 

@@ -6,7 +6,9 @@ use tokio::{
     io::{AsyncRead, AsyncWrite},
     task::JoinSet,
 };
-use tokio_postgres::{AsyncMessage, Client, Connection, NoTls, tls::MakeTlsConnect};
+use tokio_postgres::{
+    AsyncMessage, Client, Connection, NoTls, config::ChannelBinding, tls::MakeTlsConnect,
+};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
 use super::{
@@ -45,6 +47,9 @@ pub(super) async fn connect(
     options.user(user.ok_or(PostgresError::MissingUser)?);
     if let Some(password) = credentials.password {
         options.password(password);
+    }
+    if config.requires_channel_binding {
+        options.channel_binding(ChannelBinding::Require);
     }
 
     let socket = server.connect(dial_timeout(context), context.shortest_ttl());

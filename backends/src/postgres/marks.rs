@@ -20,15 +20,16 @@ use super::{
 };
 
 /// A mark as the SQL function `read_mark` encodes it: `(is_done, occurrence, owner, token, at_ms,
-/// age_ms)`. Like the owner, the occurrence is percent-encoded.
+/// age_ms, count)`. Like the owner, the occurrence is percent-encoded.
 #[derive(Deserialize)]
-struct EncodedMark(bool, String, String, u64, i64, u64);
+struct EncodedMark(bool, String, String, u64, i64, u64, usize);
 
 impl EncodedMark {
     fn decode(self) -> Option<Mark> {
-        let Self(is_done, occurrence, owner, token, at_ms, age_ms) = self;
+        let Self(is_done, occurrence, owner, token, at_ms, age_ms, occurrence_count) = self;
         Some(Mark {
             is_done,
+            occurrence_count,
             last_success: LastSuccess {
                 occurrence: percent::decode(&occurrence).ok()?.parse().ok()?,
                 owner: decode_owner(&owner)?,
@@ -65,6 +66,7 @@ impl Connection {
     ) -> Result<MarkResponse, BackendError> {
         let key = &request.key;
         let hold = request.hold.to_string();
+        let token = request.token.get().cast_signed();
 
         let is_applied = match &request.change {
             MarkChange::Add {
@@ -74,7 +76,7 @@ impl Connection {
             } => {
                 let extra_params: [SqlParam<'_>; 7] = [
                     (&hold, Type::TEXT),
-                    (&request.token.get().cast_signed(), Type::INT8),
+                    (&token, Type::INT8),
                     (&OccurrenceDigest::of(occurrence).to_string(), Type::TEXT),
                     (&to_millis(*keep), Type::INT8),
                     (&(MAX_OCCURRENCES as u64).cast_signed(), Type::INT8),
@@ -85,8 +87,12 @@ impl Connection {
                     .await?
             }
             MarkChange::Forget => {
-                self.call_for_key(SqlCall::ForgetMark, key, &[(&hold, Type::TEXT)])
-                    .await?
+                self.call_for_key(
+                    SqlCall::ForgetMark,
+                    key,
+                    &[(&hold, Type::TEXT), (&token, Type::INT8)],
+                )
+                .await?
             }
         };
 

@@ -79,6 +79,7 @@ pub(super) async fn ensure_installed(
         trust::check(client, config).await?;
 
         if !(has_version_table && is_installed(client, schema).await?) {
+            refuse_foreign_tables(client, schema).await?;
             query(client, &statements(schema)).await?;
         }
         client.batch_execute("COMMIT").await?;
@@ -97,6 +98,30 @@ pub(super) async fn ensure_installed(
             })
         }
         result => result,
+    }
+}
+
+/// Fails if the schema has a table that the SQL files do not create.
+async fn refuse_foreign_tables(client: &Client, schema: &SchemaName) -> Result<(), PostgresError> {
+    let own_tables: Vec<&str> = SQL_FILES
+        .iter()
+        .flat_map(|sql| sql.split("TABLE IF NOT EXISTS \"pawl\".").skip(1))
+        .filter_map(|definition| definition.split(' ').next())
+        .collect();
+
+    let sql = format!(
+        "SELECT c.relname FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
+         WHERE n.nspname = '{}' AND c.relkind IN ('r', 'p') AND c.relname NOT IN ('{}') LIMIT 1",
+        schema.as_str(),
+        own_tables.join("', '")
+    );
+
+    match query(client, &sql).await?.first() {
+        None => Ok(()),
+        Some(row) => Err(PostgresError::SchemaShared {
+            schema: schema.as_str().to_owned(),
+            table: row.get(0)?,
+        }),
     }
 }
 
@@ -155,7 +180,7 @@ mod tests {
             (SCHEMA_VERSION, &*digest),
             (
                 1,
-                "405cd8f71d36f066707bdbe5db2a1f167bad8552a86c4d0388772f45eb55b83a"
+                "e7480a54d5fce1a2f272a7a4eb7c061b9ace0a9566996b8d5759867c4d1be099"
             ),
             "the SQL has changed. Before the first release, just update the digest. After it, also \
              raise SCHEMA_VERSION and the versions in the SQL, and decide how to migrate existing schemas."

@@ -5,10 +5,14 @@ use std::{
     collections::HashMap,
     fmt, fs,
     io::{self, ErrorKind},
-    os::{fd::BorrowedFd, unix::net::UnixDatagram},
+    os::{
+        fd::{AsRawFd, BorrowedFd},
+        unix::net::UnixDatagram,
+    },
     path::PathBuf,
 };
 
+use pawl_lock::Instant;
 use rustix::{
     io::Errno,
     process::{
@@ -19,7 +23,7 @@ use rustix::{
 use rustix_libc_wrappers::process::SignalExt;
 
 use super::signals::SignalSet;
-use crate::error::CliError;
+use crate::{clock, error::CliError};
 
 /// What messages call the source of the list of processes.
 pub(super) const PROCESS_LIST_NAME: &str = "/proc";
@@ -91,15 +95,37 @@ pub(super) fn process_group(pid: Pid) -> Option<RawPid> {
     Some(ProcessInfo::read(pid).ok()??.group)
 }
 
-/// Finds the descendants of this process. It needs no state, because they stay below a subreaper.
-pub(super) struct DescendantTracker;
+/// Returns the id of a process's session, or 0 if its leader is in an outer PID namespace.
+pub(super) fn session(pid: Pid) -> Option<RawPid> {
+    Some(ProcessInfo::read(pid).ok()??.session)
+}
 
-#[expect(clippy::unused_self, reason = "the tracker for macOS has state")]
+/// Returns the start of the name of a process's program.
+pub(super) fn process_name(pid: Pid) -> Option<String> {
+    Some(ProcessInfo::read(pid).ok()??.name)
+}
+
+/// Finds the descendants of this process, which all stay below a subreaper.
+pub(super) struct DescendantTracker {
+    /// The target of a link in `/proc/PID/fd` that refers to the lease's socket.
+    lease_link: PathBuf,
+}
+
+#[expect(clippy::unused_self, reason = "the tracker for macOS has more state")]
 impl DescendantTracker {
     /// Makes this process the parent of every descendant whose own parent exits.
-    pub(super) fn start(_lease: BorrowedFd<'_>) -> io::Result<Self> {
+    pub(super) fn start(lease: BorrowedFd<'_>) -> io::Result<Self> {
         set_child_subreaper(Some(getpid()))?;
-        Ok(Self)
+        let lease_link = fs::read_link(format!("/proc/self/fd/{}", lease.as_raw_fd()))?;
+        Ok(Self { lease_link })
+    }
+
+    /// Returns whether a process is known to have the lease's socket. Processes that keep secrets
+    /// hide their descriptors from everybody but root.
+    pub(super) fn has_lease(&self, pid: Pid) -> bool {
+        let entries = fs::read_dir(format!("/proc/{}/fd", pid.as_raw_pid()));
+        let mut entries = entries.into_iter().flatten().flatten();
+        entries.any(|entry| fs::read_link(entry.path()).is_ok_and(|link| link == self.lease_link))
     }
 
     pub(super) fn update(&mut self, _spared: &[Pid]) {}
@@ -113,9 +139,10 @@ impl DescendantTracker {
     pub(super) fn for_each(
         &mut self,
         spared: &[Pid],
+        timeout_at: Option<Instant>,
         visit: impl FnMut(ProcessInfo),
     ) -> io::Result<()> {
-        for_each_descendant(spared, visit)
+        for_each_descendant(spared, timeout_at, visit)
     }
 }
 
@@ -125,13 +152,23 @@ impl DescendantTracker {
 /// The result is no snapshot: a process that starts or changes its parent meanwhile may be missed.
 /// But a child of this process is always found, if it existed at the start. `visit` is called
 /// during the scan, which gives it a chance to catch a process that keeps forking and exiting.
-fn for_each_descendant(spared: &[Pid], mut visit: impl FnMut(ProcessInfo)) -> io::Result<()> {
+///
+/// Fails at `timeout_at`, because a scan can take long on a busy machine with many processes.
+fn for_each_descendant(
+    spared: &[Pid],
+    timeout_at: Option<Instant>,
+    mut visit: impl FnMut(ProcessInfo),
+) -> io::Result<()> {
     // The start times of this process and of the descendants found so far.
     let mut ancestors = HashMap::from([(getpid().as_raw_pid(), 0)]);
     // The other processes, by parent. Ids wrap around, so a child can come before its parent.
     let mut unattached: HashMap<RawPid, Vec<ProcessInfo>> = HashMap::new();
 
     for entry in fs::read_dir("/proc")? {
+        if timeout_at.is_some_and(|at| clock::now() >= at) {
+            return Err(ErrorKind::TimedOut.into());
+        }
+
         let pid = entry?.file_name().to_str().and_then(parse_pid);
         let Some(pid) = pid.filter(|pid| !spared.contains(pid)) else {
             continue;
@@ -161,6 +198,7 @@ pub(super) struct ProcessInfo {
     name: String,
     parent: RawPid,
     pub(super) group: RawPid,
+    session: RawPid,
     /// In clock ticks since boot. Together with the id, it identifies the process.
     start_time: u64,
 }
@@ -192,6 +230,7 @@ impl ProcessInfo {
             name: name.into(),
             parent: field(4)?.parse().ok()?,
             group: field(5)?.parse().ok()?,
+            session: field(6)?.parse().ok()?,
             start_time: field(22)?.parse().ok()?,
         })
     }

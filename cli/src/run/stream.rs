@@ -2,6 +2,7 @@
 
 use std::os::fd::{AsFd, BorrowedFd};
 
+use rustix::net::{Shutdown, shutdown};
 use serde_json::Value;
 
 use super::lease::GrantedPayload;
@@ -18,6 +19,8 @@ pub(super) enum StreamEvent {
     Queued {
         position: u64,
     },
+    /// The backend calls for this waiter fail, until the next `Queued` event.
+    Failing(CliError),
     Granted(GrantedPayload),
     Lost {
         detail: String,
@@ -47,6 +50,12 @@ impl<'a> EventStream<'a> {
 
     pub(super) fn socket(&self) -> BorrowedFd<'_> {
         self.response.as_fd()
+    }
+
+    /// Ends the stream for all processes that have its socket.
+    pub(super) fn shut_down(&self) {
+        // This fails only if the connection has ended already.
+        let _ = shutdown(self.socket(), Shutdown::Both);
     }
 
     /// Returns the socket to wait on for the next event, or `None` after the last event.
@@ -90,6 +99,7 @@ impl<'a> EventStream<'a> {
                     .iter()
                     .any(|reason| data["reason"] == *reason),
             },
+            "failing" => StreamEvent::Failing(CliError::Unavailable(plain_text(&data["detail"]))),
             "failed" => StreamEvent::Failed(self.sidecar.problem_to_error(&data)),
             _ => return Ok(None),
         }))

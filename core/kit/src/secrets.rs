@@ -18,6 +18,9 @@ use zeroize::Zeroizing;
 /// The maximum size of a secret file, in bytes.
 pub const MAX_SECRET_BYTES: usize = 64 * 1024;
 
+/// The maximum size of a file of certificate authorities. Amazon RDS's bundle exceeds 128 KiB.
+const MAX_AUTHORITIES_BYTES: usize = 1024 * 1024;
+
 /// How many times a policy's files are read again if the kubelet replaces them during the read.
 const MAX_SWAP_RETRIES: usize = 10;
 
@@ -40,7 +43,7 @@ impl Secret {
     /// # Errors
     /// Fails if the file is missing, empty, too large, not UTF-8 or unreadable.
     pub fn read(path: &Path) -> Result<Self, SecretError> {
-        read_secret_file(path)?.ok_or_else(|| SecretError::Missing {
+        read_secret_file(path, MAX_SECRET_BYTES)?.ok_or_else(|| SecretError::Missing {
             path: path.to_owned(),
         })
     }
@@ -106,6 +109,13 @@ impl SecretFile {
             Self::SentinelPassword => "sentinel-password",
         }
     }
+
+    const fn max_bytes(self) -> usize {
+        match self {
+            Self::Authorities => MAX_AUTHORITIES_BYTES,
+            _ => MAX_SECRET_BYTES,
+        }
+    }
 }
 
 /// The reason why a secret could not be read. No variant contains the content of a file.
@@ -131,11 +141,13 @@ pub enum SecretError {
         /// The offending path.
         path: PathBuf,
     },
-    /// The file is larger than [`MAX_SECRET_BYTES`].
-    #[error("{} is larger than {MAX_SECRET_BYTES} bytes", .path.display())]
+    /// The file is too large.
+    #[error("{} is larger than {max_bytes} bytes", .path.display())]
     TooLarge {
         /// The file's path.
         path: PathBuf,
+        /// The limit: [`MAX_SECRET_BYTES`], or 1 MiB for certificate authorities.
+        max_bytes: usize,
     },
     /// The file is not UTF-8.
     #[error("{} is not UTF-8 text", .path.display())]
@@ -169,6 +181,8 @@ pub struct SecretDir {
     root: PathBuf,
     /// The subdirectory of each file that is not directly in the policy's directory.
     subdirectories: HashMap<SecretFile, String>,
+    /// The files that are somewhere else, for all policies.
+    overrides: HashMap<SecretFile, PathBuf>,
 }
 
 impl SecretDir {
@@ -177,6 +191,7 @@ impl SecretDir {
         Self {
             root: root.into(),
             subdirectories: HashMap::new(),
+            overrides: HashMap::new(),
         }
     }
 
@@ -188,8 +203,19 @@ impl SecretDir {
         self
     }
 
+    /// Reads each of these files from the given path, instead of from the policy's directory.
+    #[must_use]
+    pub fn with_overrides(mut self, overrides: Vec<(SecretFile, PathBuf)>) -> Self {
+        self.overrides.extend(overrides);
+        self
+    }
+
     /// Returns the path of one of a policy's files, whether or not it exists.
     pub fn path(&self, policy: &str, file: SecretFile) -> PathBuf {
+        if let Some(path) = self.overrides.get(&file) {
+            return path.clone();
+        }
+
         let mut path = self.root.join(policy);
         path.extend(self.subdirectories.get(&file));
         path.join(file.name())
@@ -213,7 +239,7 @@ impl SecretDir {
         let paths = SecretFile::ALL.map(|file| self.path(policy, file));
         let mut before = mount_version(&dir);
         for _ in 0..MAX_SWAP_RETRIES {
-            let secrets = SecretBundle::read(&paths);
+            let secrets = SecretBundle::read(paths.clone());
             let after = mount_version(&dir);
             if after == before {
                 return secrets;
@@ -221,7 +247,7 @@ impl SecretDir {
             before = after;
         }
 
-        SecretBundle::read(&paths)
+        SecretBundle::read(paths)
     }
 }
 
@@ -240,16 +266,13 @@ pub struct SecretBundle {
 }
 
 impl SecretBundle {
-    fn read(paths: &[PathBuf; SecretFile::ALL.len()]) -> Result<Self, SecretError> {
+    fn read(paths: [PathBuf; SecretFile::ALL.len()]) -> Result<Self, SecretError> {
         let mut files = [const { None }; SecretFile::ALL.len()];
-        for (file, path) in files.iter_mut().zip(paths) {
-            *file = read_secret_file(path)?;
+        for file in SecretFile::ALL {
+            files[file as usize] = read_secret_file(&paths[file as usize], file.max_bytes())?;
         }
 
-        Ok(Self {
-            paths: paths.clone(),
-            files,
-        })
+        Ok(Self { paths, files })
     }
 
     /// Returns the file's content with one trailing newline stripped, or `None` if the file is
@@ -303,7 +326,7 @@ impl fmt::Debug for Fingerprint {
 
 /// Reads one secret file, stripping one trailing newline. Returns `None` if the file is missing or
 /// empty.
-fn read_secret_file(path: &Path) -> Result<Option<Secret>, SecretError> {
+fn read_secret_file(path: &Path, max_bytes: usize) -> Result<Option<Secret>, SecretError> {
     let unreadable = |source| SecretError::Unreadable {
         path: path.to_owned(),
         source,
@@ -320,17 +343,18 @@ fn read_secret_file(path: &Path) -> Result<Option<Secret>, SecretError> {
     }
 
     // Allocate the full size up front, because growing the buffer would leave copies of the secret
-    // in freed memory.
+    // in freed memory. Only certificate authorities, which are public, can be larger.
     let mut bytes = Zeroizing::new(Vec::with_capacity(MAX_SECRET_BYTES + 1));
-    let limit = u64::try_from(MAX_SECRET_BYTES + 1).unwrap_or(u64::MAX);
+    let limit = u64::try_from(max_bytes + 1).unwrap_or(u64::MAX);
     match fs::File::open(path).and_then(|file| file.take(limit).read_to_end(&mut bytes)) {
         Ok(_) => {}
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         Err(error) => return Err(unreadable(error)),
     }
-    if bytes.len() > MAX_SECRET_BYTES {
+    if bytes.len() > max_bytes {
         return Err(SecretError::TooLarge {
             path: path.to_owned(),
+            max_bytes,
         });
     }
 
