@@ -404,6 +404,10 @@ spec:
                       message: must not be a link-local address or a metadata service
                       reason: FieldValueForbidden
                       rule: self.endpoints.all(x, !x.matches('(?i)^([a-z]+://([^/@]*@)?([^/@]*,)?)?(169[.]254[.]|100[.]100[.]100[.]200([,:/]|$)|metadata[.]goog|instance-data[.]ec2[.]internal|\\[fe[89ab][0-9a-f]:|\\[fd00:ec2:|\\[64:ff9b:|\\[[0:]*:ffff:|\\[[0:]*:a9fe:)'))
+                    - fieldPath: .endpoints
+                      message: must all be https:// or all be http://, because every member gets the password
+                      reason: FieldValueInvalid
+                      rule: self.endpoints.all(x, x.startsWith('https://')) || self.endpoints.all(x, !x.startsWith('https://'))
                     - fieldPath: .tls
                       message: needs https:// endpoints
                       reason: FieldValueForbidden
@@ -507,6 +511,16 @@ spec:
                             pattern: ^[A-Za-z0-9]([A-Za-z0-9-]*[A-Za-z0-9])?([.][A-Za-z0-9]([A-Za-z0-9-]*[A-Za-z0-9])?)*$
                             type: string
                         type: object
+                      trustedRoles:
+                        description: Further roles that may own the schema, or create objects or triggers in it. Each of them, and each of their members, can act as the sidecar's login. The login itself, the database's owner and superusers are always trusted. Up to 8 names of 1 to 63 characters.
+                        items:
+                          maxLength: 63
+                          minLength: 1
+                          pattern: ^[A-Za-z0-9_.@-]+$
+                          type: string
+                        maxItems: 8
+                        type: array
+                        x-kubernetes-list-type: set
                       url:
                         description: 'The server and database: postgres://host:port/database. The port defaults to 5432. The URL may contain a user name, but no password: put that in the Secret. It may list up to 8 servers of one cluster, as in postgres://a:5432,b:5432/database. The sidecar then uses the primary, and refuses servers that do not form one cluster. ?sslmode=require, verify-ca and verify-full all enable TLS and verify the server''s certificate and name, but verify-ca with tls.caSecretRef accepts any name. ?sslmode=disable changes nothing. For a Unix socket on the sidecar''s machine, use postgres:///database?host=/run/postgresql. Other parameters are not allowed. Up to 512 characters.'
                         maxLength: 512
@@ -898,6 +912,10 @@ spec:
                       message: must not be a link-local address or a metadata service
                       reason: FieldValueForbidden
                       rule: self.nodes.all(x, !x.url.matches('(?i)^([a-z]+://([^/@]*@)?([^/@]*,)?)?(169[.]254[.]|100[.]100[.]100[.]200([,:/]|$)|metadata[.]goog|instance-data[.]ec2[.]internal|\\[fe[89ab][0-9a-f]:|\\[fd00:ec2:|\\[64:ff9b:|\\[[0:]*:ffff:|\\[[0:]*:a9fe:)'))
+                    - fieldPath: .nodes
+                      message: must all be rediss:// or all be redis://, because every node gets the password
+                      reason: FieldValueInvalid
+                      rule: self.nodes.all(x, x.url.startsWith('rediss://')) || self.nodes.all(x, !x.url.startsWith('rediss://'))
                     - fieldPath: .nodeTimeout
                       message: must be between 1ms and 10s
                       reason: FieldValueInvalid
