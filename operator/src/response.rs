@@ -98,7 +98,7 @@ pub(crate) async fn write(client: &Client, request: BuiltRequest) -> kube::Resul
 /// what the caller needs of the labels, the annotations and the owners.
 #[derive(Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-pub(crate) struct MetadataFields<L = Unused, A = Unused, O = Unused> {
+pub(crate) struct MetadataFields<L = Unused, A = Unused, O = Unused, F = Unused> {
     name: Option<String>,
     namespace: Option<String>,
     uid: Option<String>,
@@ -108,12 +108,13 @@ pub(crate) struct MetadataFields<L = Unused, A = Unused, O = Unused> {
     pub(crate) labels: Option<L>,
     pub(crate) annotations: Option<A>,
     pub(crate) owner_references: Option<O>,
+    pub(crate) finalizers: Option<F>,
 }
 
 /// A field that is skipped.
 pub(crate) type Unused = serde::de::IgnoredAny;
 
-impl<L, A, O> MetadataFields<L, A, O> {
+impl<L, A, O, F> MetadataFields<L, A, O, F> {
     /// Returns the metadata without labels, annotations and owners.
     pub(crate) fn into_identity(self) -> ObjectMeta {
         ObjectMeta {

@@ -158,11 +158,12 @@ fn parse_policy_names(text: Option<&str>) -> Result<Vec<String>, PodRefusal> {
     if text.is_empty() {
         return invalid("names no policy".to_owned());
     }
-    let names: Vec<&str> = text.split(',').map(str::trim).collect();
-    if names.len() > MAX_POLICIES_PER_POD {
-        return invalid(format!("names {} policies", names.len()));
+    let count = text.split(',').count();
+    if count > MAX_POLICIES_PER_POD {
+        return invalid(format!("names {count} policies"));
     }
 
+    let names: Vec<&str> = text.split(',').map(str::trim).collect();
     let mut seen = BTreeSet::new();
     for name in &names {
         if name.is_empty() {

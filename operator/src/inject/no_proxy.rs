@@ -4,6 +4,8 @@
 //! requests for `127.0.0.1`, unless `NO_PROXY` lists the host. Such a request would never reach the
 //! sidecar.
 
+use std::collections::BTreeSet;
+
 use pawl_crds::names::env;
 use serde_json::{Value, json};
 
@@ -13,6 +15,8 @@ use super::pod::RawContainer;
 const NO_PROXY_VARIABLES: [&str; 2] = ["NO_PROXY", "no_proxy"];
 /// The variables that configure a proxy, in lower case.
 const PROXY_VARIABLES: [&str; 3] = ["http_proxy", "https_proxy", "all_proxy"];
+/// The maximum size of a container's lists together. The patch repeats them for each variable.
+const MAX_LIST_BYTES: usize = 16 * 1024;
 
 /// The changes that make a container's requests to the lock API bypass its proxy.
 #[derive(Clone, PartialEq, Debug, Default)]
@@ -38,8 +42,8 @@ struct NoProxyList<'a> {
 /// well as every host that either of them lists already.
 ///
 /// A container without proxy variables is left unchanged, because its image may define a list of
-/// its own, which a new variable would replace. A list whose value the webhook cannot read is also
-/// left unchanged, and a warning tells the user what to do.
+/// its own, which a new variable would replace. A list that the webhook cannot read, or that is too
+/// long, is also left unchanged, and a warning tells the user what to do.
 ///
 /// The webhook cannot see the variables that `envFrom` imports. Warning about every import would
 /// drown out the useful warnings, so it warns only if the container sets a proxy variable itself,
@@ -61,32 +65,33 @@ pub(super) fn plan_update(container: RawContainer<'_>, url: &str) -> NoProxyUpda
             .iter()
             .any(|name| name.to_ascii_lowercase().contains("proxy"));
     let may_be_imported = !missing.is_empty() && has_suspicious_import;
+    let warn = |problem: &str| NoProxyUpdate {
+        warning: Some(format!(
+            "{}: its proxy settings {problem}; add {host} to NO_PROXY and no_proxy there, or requests for locks go to the proxy",
+            container.field_path()
+        )),
+        ..NoProxyUpdate::default()
+    };
     if may_be_imported || lists.iter().any(|list| list.value.is_none()) {
-        let location = container.field_path();
-        return NoProxyUpdate {
-            warning: Some(format!(
-                "{location}: its proxy settings come from other objects; add {host} to NO_PROXY and no_proxy there, or requests for locks go to the proxy"
-            )),
-            ..NoProxyUpdate::default()
-        };
+        return warn("come from other objects");
     }
     if !has_proxy_settings {
         return NoProxyUpdate::default();
     }
 
-    let mut union: Vec<&str> = Vec::new();
-    let values = lists.iter().filter_map(|list| list.value);
-    for entry in values.flat_map(split_entries).chain(split_entries(host)) {
-        if !union.contains(&entry) {
-            union.push(entry);
-        }
+    let values = || lists.iter().filter_map(|list| list.value).chain([host]);
+    let is_repeated = lists.len() + missing.len() > NO_PROXY_VARIABLES.len();
+    if is_repeated || values().map(str::len).sum::<usize>() > MAX_LIST_BYTES {
+        return warn("are repeated or too long");
     }
-    let value = union.join(",");
 
-    let is_complete = |list: &NoProxyList<'_>| {
-        let present: Vec<&str> = list.value.into_iter().flat_map(split_entries).collect();
-        union.iter().all(|entry| present.contains(entry))
-    };
+    let mut union = BTreeSet::new();
+    let entries = values().flat_map(split_entries);
+    let entries: Vec<&str> = entries.filter(|entry| union.insert(*entry)).collect();
+    let value = entries.join(",");
+
+    let is_complete =
+        |list: &NoProxyList<'_>| union == list.value.into_iter().flat_map(split_entries).collect();
     let incomplete = lists.iter().filter(|list| !is_complete(list));
 
     NoProxyUpdate {

@@ -98,7 +98,7 @@ fn refusal(namespace: &str, name: &str, reason: UnusablePolicy) -> PodRefusal {
         ),
         UnusablePolicy::Conflict => (
             format!(
-                "the LockPolicy {name} is in Conflict with a ConfigMap that the operator did not make"
+                "the LockPolicy {name} is in Conflict with a ConfigMap that the operator did not make for it"
             ),
             "delete the ConfigMap that the policy's status names",
         ),

@@ -18,12 +18,14 @@ use crate::{
 const MAX_BYTES: usize = 2 * MAX_DOCUMENT_BYTES;
 /// The most entries that a ConfigMap of the operator has, which are those of a location record.
 const MAX_ENTRIES: usize = 3;
+/// The finalizers that a deletion can add, and that the garbage collector removes.
+const DELETION_FINALIZERS: [&str; 2] = ["orphan", "foregroundDeletion"];
 
-/// A ConfigMap with only its identity, its data, its owners and the operator's labels. One that is
-/// larger than the operator's own has no data and no owners.
+/// A ConfigMap with only its identity, its data, its owners and the operator's labels. One that has
+/// another name than the operator's own, or is larger, has no data and no owners.
 ///
-/// The operator never makes a ConfigMap that is immutable or has binary data. Such a ConfigMap loses
-/// its labels here, and so counts as somebody else's.
+/// The operator never makes a ConfigMap that is immutable, or has binary data or a finalizer. Such a
+/// ConfigMap loses its labels here, and so counts as somebody else's.
 #[derive(Clone, Deserialize)]
 #[serde(from = "ConfigMapFields")]
 pub(super) struct ObservedConfigMap(pub(super) ConfigMap);
@@ -31,7 +33,7 @@ pub(super) struct ObservedConfigMap(pub(super) ConfigMap);
 #[derive(Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct ConfigMapFields {
-    metadata: MetadataFields<LabelFields, Unused, Vec<OwnerReference>>,
+    metadata: MetadataFields<LabelFields, Unused, Vec<OwnerReference>, Vec<String>>,
     data: Option<BTreeMap<String, String>>,
     binary_data: Option<Unused>,
     immutable: Option<bool>,
@@ -49,17 +51,26 @@ impl From<ConfigMapFields> for ObservedConfigMap {
     fn from(mut fields: ConfigMapFields) -> Self {
         let LabelFields { managed_by, policy } = fields.metadata.labels.take().unwrap_or_default();
         let owners = fields.metadata.owner_references.take();
+        let finalizers = fields.metadata.finalizers.take().unwrap_or_default();
         let mut map = ConfigMap {
             metadata: fields.metadata.into_identity(),
             ..ConfigMap::default()
         };
 
-        if fields.binary_data.is_none() && fields.immutable != Some(true) {
+        let can_be_deleted = finalizers
+            .iter()
+            .all(|finalizer| DELETION_FINALIZERS.contains(&finalizer.as_str()));
+        if can_be_deleted && fields.binary_data.is_none() && fields.immutable != Some(true) {
             let labels = [(labels::MANAGED_BY, managed_by), (labels::POLICY, policy)];
             let labels = labels
                 .into_iter()
                 .filter_map(|(name, value)| Some((name.to_owned(), value?)));
             map.metadata.labels = Some(labels.collect());
+        }
+
+        // A whole page of a list is in memory before the cache can drop any of its items.
+        if !has_reserved_name(&map) {
+            return Self(map);
         }
 
         let entries = fields.data.as_ref().map_or(0, BTreeMap::len);
@@ -76,7 +87,12 @@ impl Observed for ObservedConfigMap {
     type Cached = ConfigMap;
 
     fn into_cached(self) -> Option<ConfigMap> {
-        let name = self.0.metadata.name.as_deref()?;
-        name.starts_with(render::NAME_PREFIX).then_some(self.0)
+        Some(self.0).filter(has_reserved_name)
     }
+}
+
+/// Returns whether the chart's admission policy lets only the operator write this ConfigMap.
+fn has_reserved_name(map: &ConfigMap) -> bool {
+    let name = map.metadata.name.as_deref().unwrap_or_default();
+    name.starts_with(render::NAME_PREFIX)
 }

@@ -1,6 +1,10 @@
 //! Looks up policies and namespace annotations for the webhook.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{
+    collections::HashMap,
+    sync::{Arc, Weak},
+    time::Duration,
+};
 
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{ConfigMap, Namespace};
@@ -9,7 +13,10 @@ use kube::{
     runtime::reflector::{ObjectRef, Store},
 };
 use parking_lot::Mutex;
-use pawl_crds::conditions::{ACCEPTED, reasons};
+use pawl_crds::{
+    LockPolicy,
+    conditions::{ACCEPTED, reasons},
+};
 use pawl_kit::clock::Clock;
 use pawl_lock::Instant;
 use serde::{Deserialize, de::DeserializeOwned};
@@ -39,6 +46,9 @@ pub struct ClusterLookup {
     clock: Clock,
     /// The cached annotations of each namespace, with the time at which they were read.
     namespace_cache: Mutex<HashMap<String, (Instant, Annotations)>>,
+    /// The policies that reviews are using, by uid and generation. Reviews share them, because each
+    /// keeps its policies while it waits for the API server.
+    parsed_policies: Mutex<HashMap<(Option<String>, i64), Weak<LockPolicy>>>,
     /// Limits the reads of policies, which any client can cause by making up names.
     policy_reads: Semaphore,
     /// Limits the reads that follow once a policy was found.
@@ -59,6 +69,7 @@ impl ClusterLookup {
             policy_caches,
             clock,
             namespace_cache: Mutex::default(),
+            parsed_policies: Mutex::default(),
             policy_reads: Semaphore::new(MAX_CONCURRENT_READS),
             other_reads: Semaphore::new(MAX_CONCURRENT_READS),
         }
@@ -74,25 +85,46 @@ impl ClusterLookup {
             Arc::new(read.await?.ok_or(UnusablePolicy::Missing)?)
         };
 
-        if self.is_in_conflict(&policy).await? {
-            return Err(UnusablePolicy::Conflict);
-        }
-        parse_policy(&policy).map_err(|_| UnusablePolicy::Missing)
+        self.check_config_map(&policy).await?;
+        self.parse(&policy)
     }
 
-    /// Returns whether a ConfigMap of the policy is not the operator's. Until the leader has written
-    /// the policy's status, this looks at the ConfigMap that the pod would mount.
-    async fn is_in_conflict(&self, policy: &ObservedPolicy) -> Result<bool, UnusablePolicy> {
+    fn parse(&self, policy: &ObservedPolicy) -> PolicyLookup {
+        let mut in_use = self.parsed_policies.lock();
+        let version = (policy.metadata.uid.clone(), policy.generation());
+        if let Some(parsed) = in_use.get(&version).and_then(Weak::upgrade) {
+            return Ok(parsed);
+        }
+
+        let parsed = parse_policy(policy).map_err(|_| UnusablePolicy::Missing)?;
+        in_use.retain(|_, other| other.strong_count() > 0);
+        in_use.insert(version, Arc::downgrade(&parsed));
+        Ok(parsed)
+    }
+
+    /// Fails if the ConfigMap that a pod would mount may have been written by somebody else. That is
+    /// so whenever the leader has left it alone. Until the leader has written the policy's status,
+    /// this looks at the ConfigMap itself.
+    async fn check_config_map(&self, policy: &ObservedPolicy) -> Result<(), UnusablePolicy> {
         let mut conditions = policy.status().conditions.into_iter();
         if let Some(accepted) = conditions.find(|condition| condition.type_ == ACCEPTED) {
-            return Ok(accepted.reason == reasons::CONFLICT);
+            return match accepted.reason.as_str() {
+                reasons::CONFLICT => Err(UnusablePolicy::Conflict),
+                reasons::INVALID => Err(UnusablePolicy::Missing),
+                _ => Ok(()),
+            };
         }
 
         let name = render::config_map_name(policy.name());
         let read = self.read::<ConfigMap, _>(&self.other_reads, Some(policy.namespace()), &name);
-        Ok(read
-            .await?
-            .is_some_and(|ObservedConfigMap(map)| !render::is_managed(&map)))
+        match read.await? {
+            Some(ObservedConfigMap(map))
+                if !render::is_up_to_date(&map, &render::config_map(policy)) =>
+            {
+                Err(UnusablePolicy::Conflict)
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Returns the annotations of a namespace that matter to the webhook.
@@ -179,24 +211,25 @@ mod tests {
         let reviews = async {
             assert!(lookup.policy("shop", "jobs").await.is_ok());
 
-            let labelled = json!({"labels": {"app.kubernetes.io/managed-by": "pawl-operator"}});
-            for (map, expected) in [
-                (json!({"metadata": labelled}), None),
-                (json!({}), Some(UnusablePolicy::Conflict)),
-                (
-                    json!({"metadata": labelled, "immutable": true}),
-                    Some(UnusablePolicy::Conflict),
-                ),
-                (
-                    json!({"metadata": labelled, "binaryData": {"other.yaml": ""}}),
-                    Some(UnusablePolicy::Conflict),
-                ),
+            let path = "/api/v1/namespaces/shop/configmaps/pawl-policy-jobs";
+            let read = lookup.read::<ObservedPolicy, _>(&lookup.policy_reads, Some("shop"), "jobs");
+            let rendered = json!(render::config_map(&read.await.unwrap().unwrap()));
+            api.put(path, rendered.clone());
+            assert!(lookup.policy("shop", "jobs").await.is_ok());
+
+            for change in [
+                json!({"metadata": {"labels": null}}),
+                json!({"metadata": {"finalizers": ["example.com/keep"]}}),
+                json!({"data": {"jobs.yaml": "forged"}}),
+                json!({"immutable": true}),
+                json!({"binaryData": {"other.yaml": ""}}),
             ] {
-                api.put(
-                    "/api/v1/namespaces/shop/configmaps/pawl-policy-jobs",
-                    map.clone(),
-                );
-                assert_eq!(lookup.policy("shop", "jobs").await.err(), expected, "{map}");
+                let mut map = rendered.clone();
+                json_patch::merge(&mut map, &change);
+                api.put(path, map);
+
+                let error = lookup.policy("shop", "jobs").await.err();
+                assert_eq!(error, Some(UnusablePolicy::Conflict), "{change}");
             }
         };
 
@@ -204,6 +237,24 @@ mod tests {
             () = reviews => {}
             () = server => panic!("the API server stopped"),
         }
+    }
+
+    #[tokio::test]
+    async fn reviews_share_a_parsed_policy_until_it_changes() {
+        let (clock, _) = Clock::manual();
+        let (_api, client, _server) = FakeApi::new(clock.clone());
+        let lookup = ClusterLookup::new(client, Vec::new(), clock);
+        let parse = |generation: i64| {
+            let metadata = json!({"name": "jobs", "namespace": "shop", "generation": generation});
+            let policy = json!({"metadata": metadata, "spec": {"backend": {"memory": {}}}});
+            lookup
+                .parse(&serde_json::from_value(policy).unwrap())
+                .unwrap()
+        };
+
+        let first = parse(1);
+        assert!(Arc::ptr_eq(&first, &parse(1)));
+        assert!(!Arc::ptr_eq(&first, &parse(2)));
     }
 
     #[tokio::test]

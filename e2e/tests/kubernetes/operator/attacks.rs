@@ -73,17 +73,40 @@ fn pod_with_variables(count: usize) -> Value {
     large
 }
 
+/// Returns a small review of a pod that already has its sidecar. A patch that completed each of its
+/// `NO_PROXY` variables would have 48 MB.
+fn review_with_repeated_proxy_lists() -> String {
+    let mut variables = vec![json!({"name": "NO_PROXY"}); 1600];
+    variables[0]["value"] = "x".repeat(30_000).into();
+
+    let annotations = json!({"pawl.dev/policies": "jobs", "pawl.dev/injected": "0.1.0"});
+    let mut pod = json!(pod("proxied", &annotations));
+    pod["spec"]["containers"][0]["env"] = variables.into();
+    pod["spec"]["initContainers"] = json!([{"name": "pawl-sidecar", "restartPolicy": "Always"}]);
+
+    let kind = json!({"version": "v1", "kind": "Pod"});
+    json!({
+        "apiVersion": "admission.k8s.io/v1",
+        "kind": "AdmissionReview",
+        "request": {"uid": "u", "kind": kind, "operation": "CREATE", "namespace": "shop", "object": pod},
+    })
+    .to_string()
+}
+
 /// Stores what a tenant can: ConfigMaps with the operator's label, and a pod that gets its label
 /// only after the webhook could have refused it.
 async fn store_large_objects(harness: &OperatorHarness) {
     let maps: Api<ConfigMap> = Api::namespaced(harness.client.clone(), "shop");
-    let map = json!({
-        "metadata": {"generateName": "large-", "labels": {"app.kubernetes.io/managed-by": "pawl-operator"}},
-        "data": {"a": "x".repeat(1_000_000)},
-    });
-    let map = serde_json::from_value(map).unwrap();
-    for _ in 0..130 {
-        maps.create(&PostParams::default(), &map).await.unwrap();
+    // The second kind is no larger than a ConfigMap of the operator can be.
+    for (count, bytes) in [(130, 1_000_000), (500, 120_000)] {
+        let map = json!({
+            "metadata": {"generateName": "large-", "labels": {"app.kubernetes.io/managed-by": "pawl-operator"}},
+            "data": {"a": "x".repeat(bytes)},
+        });
+        let map = serde_json::from_value(map).unwrap();
+        for _ in 0..count {
+            maps.create(&PostParams::default(), &map).await.unwrap();
+        }
     }
 
     let mut large: Pod = serde_json::from_value(pod_with_variables(150_000)).unwrap();
@@ -104,8 +127,8 @@ fn peak_resident_kib(operator: &OperatorProcess) -> u64 {
 }
 
 #[tokio::test]
-#[ignore = "stores 130 MB in the API server"]
-async fn under_four_attacks_at_once_memory_is_bounded_and_a_pod_is_admitted() {
+#[ignore = "stores 190 MB in the API server"]
+async fn under_all_attacks_at_once_memory_is_bounded_and_a_pod_is_admitted() {
     let harness = OperatorHarness::new().await;
     harness.server.create_namespace("shop").await;
     store_large_objects(&harness).await;
@@ -122,11 +145,13 @@ async fn under_four_attacks_at_once_memory_is_bounded_and_a_pod_is_admitted() {
     let tiny_objects = format!("[{}0]", r#"{"":0},"#.repeat(440_000));
     let large_pod =
         json!({"request": {"uid": "u", "object": pod_with_variables(220_000)}}).to_string();
-    let responses = [Cell::new(0), Cell::new(0)];
+    let proxy_lists = review_with_repeated_proxy_lists();
+    let responses = [Cell::new(0), Cell::new(0), Cell::new(0)];
     let attack = async {
         tokio::join!(
             join_all((0..4).map(|_| keep_posting(&tls, port, &tiny_objects, &responses[0]))),
             join_all((0..4).map(|_| keep_posting(&tls, port, &large_pod, &responses[1]))),
+            keep_posting(&tls, port, &proxy_lists, &responses[2]),
             join_all((0..600).map(|_| stay_connected(port))),
         )
     };
@@ -159,9 +184,13 @@ async fn under_four_attacks_at_once_memory_is_bounded_and_a_pod_is_admitted() {
         .await;
 
     latencies.sort();
-    let (median, peak) = (latencies[latencies.len() / 2], peak_resident_kib(&operator));
+    // The attack shares the cores with the API server, so one review in ten may be slower.
+    let (latency, peak) = (
+        latencies[latencies.len() * 9 / 10],
+        peak_resident_kib(&operator),
+    );
     println!(
-        "peak {peak} KiB; reviews: median {median:?}, slowest {:?}; {responses:?}",
+        "peak {peak} KiB; reviews: 90% within {latency:?}, slowest {:?}; {responses:?}",
         latencies.last()
     );
     assert!(
@@ -169,5 +198,5 @@ async fn under_four_attacks_at_once_memory_is_bounded_and_a_pod_is_admitted() {
         "{responses:?}"
     );
     assert!(peak < MEMORY_LIMIT_KIB, "{peak} KiB");
-    assert!(median < Duration::from_secs(1), "{latencies:?}");
+    assert!(latency < Duration::from_secs(1), "{latencies:?}");
 }

@@ -114,3 +114,16 @@ fn lists_that_cannot_be_read_cause_a_warning() {
         2
     );
 }
+
+#[test]
+fn lists_that_would_make_a_large_patch_get_only_a_warning() {
+    let long = "host,".repeat(MAX_LIST_BYTES / 5);
+    for variables in [
+        &[("NO_PROXY", long.as_str())][..],
+        &[("NO_PROXY", "db"), ("NO_PROXY", "")],
+    ] {
+        let update = update_for(&container_with_env(variables));
+        assert_eq!((update.added, update.extended), (vec![], vec![]));
+        assert!(update.warning.unwrap().contains("repeated or too long"));
+    }
+}
