@@ -1,8 +1,9 @@
 //! Decides whether the sidecar may run the code in a schema.
 //!
-//! Pawl's functions, and the triggers on its tables, run with the rights of the sidecar's login.
-//! Whoever can change them can therefore act as that login. The *trusted* roles may: the login
-//! itself, the database's owner, superusers, and the roles that the policy names.
+//! Pawl's functions run with the rights of the sidecar's login. So do the triggers on its tables,
+//! and those on a table to which a deletion cascades. Whoever can change any of them can therefore
+//! act as that login. The *trusted* roles may: the login itself, the database's owner, superusers,
+//! and the roles that the policy names.
 
 use tokio_postgres::Client;
 
@@ -39,6 +40,15 @@ const UNTRUSTED_ROLE_SQL: &str = "
       UNION ALL
       SELECT a.grantee, 'may create triggers on its table ' || relname FROM tables, aclexplode(relacl) a
       WHERE a.privilege_type = 'TRIGGER'
+      UNION ALL
+      SELECT a.grantee, 'may create foreign keys to its table ' || t.relname
+      FROM tables t,
+        LATERAL (SELECT t.relacl UNION ALL SELECT attacl FROM pg_attribute WHERE attrelid = t.oid) l (acl),
+        aclexplode(l.acl) a
+      WHERE a.privilege_type = 'REFERENCES'
+      UNION ALL
+      SELECT c.relowner, 'has a foreign key to its table ' || t.relname
+      FROM tables t JOIN pg_trigger g ON g.tgrelid = t.oid JOIN pg_class c ON c.oid = g.tgconstrrelid
       UNION ALL
       SELECT p.proowner, 'owns its function ' || p.proname FROM objects o JOIN pg_proc p ON p.oid = o.objid
       WHERE o.classid = 'pg_proc'::regclass

@@ -82,7 +82,14 @@ async fn every_way_to_put_code_into_the_schema_is_refused() {
     for (change, undo, expected) in [
         ("ALTER SCHEMA pawl OWNER TO staff", "ALTER SCHEMA pawl OWNER TO victim", "staff owns it"),
         ("GRANT CREATE ON SCHEMA pawl TO PUBLIC", "REVOKE CREATE ON SCHEMA pawl FROM PUBLIC", "PUBLIC may create objects"),
-        ("GRANT ALL ON pawl.locks TO staff", "REVOKE TRIGGER ON pawl.locks FROM staff", "staff may create triggers on its table locks"),
+        ("GRANT TRIGGER ON pawl.locks TO staff", "REVOKE ALL ON pawl.locks FROM staff", "staff may create triggers on its table locks"),
+        ("GRANT REFERENCES ON pawl.locks TO staff", "REVOKE ALL ON pawl.locks FROM staff", "staff may create foreign keys"),
+        ("GRANT REFERENCES (id) ON pawl.locks TO staff", "REVOKE ALL ON pawl.locks FROM staff", "staff may create foreign keys"),
+        (
+            "CREATE TABLE hook (id bigint REFERENCES pawl.locks ON DELETE CASCADE); ALTER TABLE hook OWNER TO thief",
+            "DROP TABLE hook",
+            "thief has a foreign key to its table locks",
+        ),
         ("ALTER TABLE pawl.marks OWNER TO thief", "ALTER TABLE pawl.marks OWNER TO victim", "thief owns its table marks"),
         ("ALTER FUNCTION pawl.purge OWNER TO thief", "ALTER FUNCTION pawl.purge OWNER TO victim", "thief owns its function purge"),
         (
