@@ -1,7 +1,7 @@
 //! Measures the responses of a Postgres server, which consist of
 //! [messages](https://www.postgresql.org/docs/current/protocol-message-formats.html).
 
-use std::io;
+use std::{collections::HashSet, io};
 
 use futures::{TryFutureExt as _, future::MapOk};
 use tokio_postgres::tls::{ChannelBinding, TlsConnect, TlsStream};
@@ -16,6 +16,11 @@ const MESSAGE_BYTES: usize = 256;
 const READY_FOR_QUERY: u8 = b'Z';
 /// The type of `NotificationResponse`, which can arrive between two responses.
 const NOTIFICATION: u8 = b'A';
+/// The type of `ParameterStatus`. The driver keeps the last one of each name.
+const PARAMETER_STATUS: u8 = b'S';
+/// Postgres reports about 15 parameters, with short values.
+const MAX_PARAMETERS: usize = 128;
+const MAX_PARAMETER_BYTES: usize = 16 * 1024;
 
 pub(super) type PostgresStream<S> = LimitedStream<S, PostgresFraming>;
 
@@ -27,6 +32,9 @@ pub(super) struct PostgresFraming {
     header: Vec<u8>,
     /// How many bytes of the current message are still to come.
     pending_bytes: usize,
+    /// The part of the current message that has arrived, if that is a `ParameterStatus`.
+    parameter: Option<Vec<u8>>,
+    parameter_names: HashSet<Vec<u8>>,
 }
 
 impl Framing for PostgresFraming {
@@ -34,6 +42,7 @@ impl Framing for PostgresFraming {
         loop {
             let skipped = self.pending_bytes.min(bytes.len());
             self.pending_bytes -= skipped;
+            self.observe_parameter(&bytes[..skipped])?;
             bytes = &bytes[skipped..];
 
             let missing = (HEADER_BYTES - self.header.len()).min(bytes.len());
@@ -55,9 +64,31 @@ impl PostgresFraming {
         let is_last = kind == READY_FOR_QUERY || (kind == NOTIFICATION && self.size.is_zero());
         self.size.add(length.saturating_add(MESSAGE_BYTES))?;
         self.pending_bytes = length.saturating_sub(size_of::<u32>());
+        self.parameter = (kind == PARAMETER_STATUS).then(Vec::new);
 
         if is_last {
             self.size = ResponseSize::default();
+        }
+        Ok(())
+    }
+
+    /// Takes the next bytes of a message's content. Limits the parameters, which outlive their
+    /// response.
+    fn observe_parameter(&mut self, bytes: &[u8]) -> io::Result<()> {
+        let Some(content) = &mut self.parameter else {
+            return Ok(());
+        };
+        content.extend_from_slice(bytes);
+
+        if content.len() > MAX_PARAMETER_BYTES || self.parameter_names.len() > MAX_PARAMETERS {
+            let message = "the server reports too many parameters, or one that is too long";
+            return Err(io::Error::new(io::ErrorKind::InvalidData, message));
+        }
+
+        if self.pending_bytes == 0 {
+            let name = content.split(|byte| *byte == 0).next().unwrap_or_default();
+            self.parameter_names.insert(name.to_vec());
+            self.parameter = None;
         }
         Ok(())
     }
@@ -117,5 +148,22 @@ mod tests {
         let response = [row, message(READY_FOR_QUERY, 1)].concat();
         observe(&response.repeat(9)).unwrap();
         observe(&message(NOTIFICATION, 100).repeat(40_000)).unwrap();
+    }
+
+    #[test]
+    fn parameters_are_limited_across_responses() {
+        let report = |framing: &mut PostgresFraming, name: usize| {
+            let content = format!("{name:04}\0on\0");
+            framing.observe(&[PARAMETER_STATUS, 0, 0, 0, 12])?;
+            framing.observe(content.as_bytes())?;
+            framing.observe(&message(READY_FOR_QUERY, 1))
+        };
+
+        let mut framing = PostgresFraming::default();
+        assert!((0..1000).all(|_| report(&mut framing, 0).is_ok()));
+        assert!((0..1000).any(|name| report(&mut framing, name).is_err()));
+
+        let long = message(PARAMETER_STATUS, 1 << 20);
+        assert!(PostgresFraming::default().observe(&long).is_err());
     }
 }
