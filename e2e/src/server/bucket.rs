@@ -3,7 +3,7 @@
 use std::{ffi::OsString, process::Command, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use pawl_backends::{Login, Scope, bucket::BucketConfig};
+use pawl_backends::{Login, Scope, ValueSource, bucket::BucketConfig};
 use pawl_kit::{clock::Clock, secrets::Secret};
 use rustix::process::Signal;
 use tempfile::TempDir;
@@ -236,6 +236,7 @@ pub fn config(port: u16, scope: &Scope) -> BucketConfig {
         password: Secret::new(SECRET_ACCESS_KEY.to_owned()),
     };
     let tls = CertificateAuthority::new("Nobody").client_config(None);
+    let tls: ValueSource<_> = Arc::new(move || Ok(Arc::clone(&tls)));
 
     BucketConfig {
         url: URL.to_owned(),
@@ -246,7 +247,8 @@ pub fn config(port: u16, scope: &Scope) -> BucketConfig {
         checksum: None,
         identity_hosts: None,
         login: Arc::new(move || Ok(Some(login.clone()))),
-        tls: Arc::new(move || Ok(Arc::clone(&tls))),
+        identity_tls: Arc::clone(&tls),
+        tls,
         secrets_fingerprint: Arc::new(|| None),
         scope: scope.clone(),
         unused_after: Duration::from_hours(1),

@@ -72,6 +72,8 @@ pub struct BucketConfig {
     pub login: ValueSource<Option<Login>>,
     /// The only servers that may receive that identity, or `None` if the endpoint is trusted.
     pub identity_hosts: Option<IdentityHosts>,
+    /// Supplies the TLS configuration for the service that issues the identity's tokens.
+    pub identity_tls: ValueSource<Arc<rustls::ClientConfig>>,
     /// The TLS settings, which are read again whenever the connection pool is replaced.
     pub tls: ValueSource<Arc<rustls::ClientConfig>>,
     /// Returns a fingerprint of the policy's secret files. When it changes, the credentials are

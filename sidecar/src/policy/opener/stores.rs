@@ -112,6 +112,9 @@ pub(super) fn open_bucket(
         tls,
     } = spec;
 
+    // The authorities of an untrusted policy could vouch for a false token service.
+    let identity_tls = tls.as_ref().filter(|_| *trust == PolicyTrust::Trusted);
+
     Ok(Arc::new(Bucket::open(BucketConfig {
         url: url.clone(),
         endpoint: endpoint.clone(),
@@ -121,6 +124,7 @@ pub(super) fn open_bucket(
         checksum: checksum.clone(),
         login: login_source(secrets, credentials_secret_ref.as_ref())?,
         identity_hosts: identity_hosts(spec, trust)?,
+        identity_tls: tls_source(secrets, identity_tls)?,
         tls: tls_source(secrets, tls.as_ref())?,
         secrets_fingerprint: Arc::new(secrets.fingerprint_source()),
         scope: config.scope.clone(),

@@ -108,7 +108,11 @@ impl BucketClient {
     }
 
     fn transport(&self, destination: Destination) -> BucketTransport {
-        BucketTransport::new(Arc::clone(&self.config.tls), destination)
+        let tls = match destination {
+            Destination::Bucket { .. } => &self.config.tls,
+            Destination::IdentityService => &self.config.identity_tls,
+        };
+        BucketTransport::new(Arc::clone(tls), destination)
     }
 
     fn google(&self, login: Option<&Login>) -> Result<GoogleCloudStorageBuilder, Error> {
