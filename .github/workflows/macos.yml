@@ -33,7 +33,9 @@ jobs:
           brew install redis
       - name: Add the second loopback address that a test uses
         run: sudo ifconfig lo0 alias 127.0.0.2
+      # A release starts from no cache, because other runs can write to caches.
       - uses: ./.github/actions/prepare
+        if: github.ref_type != 'tag'
         with:
           cache-key: macos
       - run: cargo clippy --locked --all-targets -- -D warnings

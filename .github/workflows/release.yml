@@ -73,7 +73,7 @@ jobs:
 
   publish:
     name: make publish
-    if: github.ref_type == 'tag'
+    if: github.event_name == 'push' && github.ref_type == 'tag'
     needs: [make, test, kind, macos]
     runs-on: ubuntu-24.04
     timeout-minutes: 30

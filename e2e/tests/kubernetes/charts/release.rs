@@ -82,7 +82,10 @@ fn only_the_protected_job_that_publishes_gets_secrets() {
 
     let [job] = <[Value; 1]>::try_from(jobs_with_secrets).unwrap();
     assert_eq!(job["environment"], "release");
-    assert_eq!(job["if"], "github.ref_type == 'tag'");
+    assert_eq!(
+        job["if"],
+        "github.event_name == 'push' && github.ref_type == 'tag'"
+    );
 
     let steps = job["steps"].as_array().unwrap().iter();
     let with_secrets = steps.filter(|step| step.to_string().contains("secrets"));
