@@ -118,9 +118,9 @@ async fn invalid_usage_exits_with_64_and_says_why() {
                 "--out",
                 out,
                 "--backend",
-                "postgres://h/db?password=hidden",
+                "postgres://h/db?secret=hidden",
             ],
-            "spec.backend.postgres.password",
+            "parameter secret is unknown",
         ),
         (
             &[

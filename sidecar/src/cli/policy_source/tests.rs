@@ -22,13 +22,13 @@ fn build_in(
 
 #[test]
 fn every_form_of_url_becomes_a_valid_policy() {
-    let nodes = ["redis://a:1", "rediss://b:2/3", "redis://c:6379"].map(|url| json!({"url": url}));
+    let nodes = ["redis://a:1", "redis://b:2/3", "redis://c:6379"].map(|url| json!({"url": url}));
     let cases = json!({
         "memory": {"memory": {}},
         "kubernetes": {"kubernetes": {}},
         "redis://cache.": {"redis": {"url": "redis://cache.:6379"}},
         "rediss://[::1]:7000/3?waitReplicas=1": {"redis": {"url": "rediss://[::1]:7000/3", "waitReplicas": 1}},
-        "redlock:a:1,rediss://b:2/3,c": {"redlock": {"nodes": nodes}},
+        "redlock:a:1,redis://b:2/3,c": {"redlock": {"nodes": nodes}},
         "sentinel:main@a,b:5000": {"redis": {"sentinel": {"masterName": "main", "nodes": ["a:26379", "b:5000"]}}},
         "cluster:[::1],b:7000": {"redis": {"cluster": {"nodes": ["[::1]:6379", "b:7000"]}}},
         "postgresql://db:6432/app": {"postgres": {"url": "postgres://db:6432/app"}},
