@@ -260,11 +260,13 @@ impl<'a> CommandSupervisor<'a> {
 
             // Take over if the guard cannot enforce the deadline. Dropping `self` does the rest.
             let kill_at = self.status.lease.kill_at();
-            if now >= kill_at {
-                self.status.loss.get_or_insert(LockLoss::Paused);
-                return Ok(self.status.clone());
-            } else if !is_guard_alive {
-                self.status.loss = Some(LockLoss::GuardDied);
+            if now >= kill_at || !is_guard_alive {
+                if now >= kill_at {
+                    self.status.loss.get_or_insert(LockLoss::Paused);
+                } else {
+                    self.status.loss = Some(LockLoss::GuardDied);
+                }
+                self.status.has_killed = true;
                 return Ok(self.status.clone());
             }
 

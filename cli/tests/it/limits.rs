@@ -52,7 +52,7 @@ fn max_hold_also_ends_the_wait_for_leftovers() {
 
 #[test]
 fn a_shorter_limit_of_the_policy_is_announced_at_the_start() {
-    let spec = format!("{MEMORY_BACKEND}, lease: {{ttl: 2s, maxHold: 2s}}");
+    let spec = format!("{MEMORY_BACKEND}, lease: {{ttl: 2s, maxHold: 2s, lockDelay: 1m}}");
     let fixture = CliFixture::new(&spec);
     let _sidecar = fixture.start_sidecar(&[]);
 
@@ -66,6 +66,20 @@ fn a_shorter_limit_of_the_policy_is_announced_at_the_start() {
     );
     wrapper.assert_exit(EXIT_TIMED_OUT);
     assert!(fixture.path("term").exists());
+    fixture.pawl("who k").assert_exit_with(0, "lock_delay");
+}
+
+/// With a short ttl the deadline is always near, but it keeps moving.
+#[test]
+fn the_time_that_another_stop_signal_gets_does_not_depend_on_the_ttl() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    fixture.write("program", &format!("{RECORD_TERM}; {WORK_SCRIPT}"));
+    let options = "--ttl 2s --stop-signal USR1 --max-hold 500ms --kill-after 1h k";
+    let line = "trap 'sleep 1.5; test -e term || echo > undisturbed; exit' USR1; sh program & wait";
+
+    let _wrapper = fixture.run(options, line);
+
+    fixture.wait_for_line("undisturbed");
 }
 
 /// The shell runs its trap only when its child has exited.
