@@ -185,8 +185,9 @@ impl Descendants {
         describe(&processes)
     }
 
-    /// Returns whether all descendants are helper daemons.
-    pub(super) fn are_helper_daemons(&mut self) -> bool {
+    /// Returns whether all descendants are helper daemons, or `false` if that is not known by
+    /// `timeout_at`.
+    pub(super) fn are_helper_daemons(&mut self, timeout_at: Instant) -> bool {
         // This check is much cheaper than a scan. It also cannot miss work that keeps forking and
         // exiting, because one of those processes is a child until it is reaped.
         let children = platform::children();
@@ -197,7 +198,9 @@ impl Descendants {
         let mut pids = Vec::new();
         let scan = self
             .tracker
-            .for_each(&self.spared, None, |process| pids.push(process.pid));
+            .for_each(&self.spared, Some(timeout_at), |process| {
+                pids.push(process.pid)
+            });
         scan.is_ok() && !pids.is_empty() && pids.iter().all(|pid| self.is_helper_daemon(*pid))
     }
 

@@ -144,9 +144,9 @@ struct Guard<'a> {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum StopStage {
     NotStarted,
-    /// The command has its stop signal, and its descendants get SIGTERM at this time.
+    /// The command has got its stop signal at this time, and its descendants have none yet.
     CommandOnly {
-        descendants_at: Instant,
+        stopped_at: Instant,
     },
     Complete,
 }
@@ -235,7 +235,8 @@ impl Guard<'_> {
             self.stop_command_if_due();
             self.terminate_leftovers_if_due();
             if self.leftovers == LeftoverState::Awaited && !self.status.has_only_helpers {
-                self.status.has_only_helpers = self.descendants.are_helper_daemons();
+                let timeout_at = self.scan_timeout_at();
+                self.status.has_only_helpers = self.descendants.are_helper_daemons(timeout_at);
                 self.wrapper.send_status(&self.status)?;
             }
 
@@ -360,14 +361,19 @@ impl Guard<'_> {
             .filter(|_| self.gate.is_none())
             .unwrap_or(Signal::TERM);
         let now = clock::now();
+        // Until the lease is lost, its deadline keeps moving.
+        let expected_kill_at = match self.config.time_limit {
+            Some(limit) if self.status.loss.is_none() => limit.kill_at,
+            _ => self.kill_at(),
+        };
 
         match self.stop {
             StopStage::NotStarted if signal != Signal::TERM => {
                 self.descendants.stop_command(self.command, signal);
-                let descendants_at = self.halfway_to_kill();
-                self.stop = StopStage::CommandOnly { descendants_at };
+                self.stop = StopStage::CommandOnly { stopped_at: now };
             }
-            StopStage::CommandOnly { descendants_at } if now < descendants_at => {}
+            StopStage::CommandOnly { stopped_at }
+                if now < halfway(stopped_at, expected_kill_at) => {}
             StopStage::NotStarted | StopStage::CommandOnly { .. } => {
                 // List them first, to leave alone the processes that a trap starts to clean up.
                 let processes = self.list_descendants();
@@ -443,14 +449,15 @@ impl Guard<'_> {
         }
     }
 
-    fn halfway_to_kill(&self) -> Instant {
-        clock::now().saturating_add(clock::time_until(self.kill_at()) / 2)
+    /// Returns when a scan of the processes is cut short, because it must not delay SIGKILL
+    /// (invariant: The work stops before the lock moves).
+    fn scan_timeout_at(&self) -> Instant {
+        halfway(clock::now(), self.kill_at())
     }
 
-    /// Lists the descendants that get SIGTERM. A slow scan is cut short, because it must not delay
-    /// SIGKILL (invariant: The work stops before the lock moves).
+    /// Lists the descendants that get SIGTERM.
     fn list_descendants(&mut self) -> Vec<platform::ProcessInfo> {
-        self.descendants.list(Some(self.halfway_to_kill()))
+        self.descendants.list(Some(self.scan_timeout_at()))
     }
 
     fn terminate(&mut self, processes: &[platform::ProcessInfo]) {
@@ -485,6 +492,10 @@ impl Drop for Guard<'_> {
         self.descendants.kill_all();
         self.wrapper.set_stopped(false);
     }
+}
+
+fn halfway(start: Instant, end: Instant) -> Instant {
+    start.saturating_add(end.saturating_since(start) / 2)
 }
 
 /// The guard's connection to the wrapper.

@@ -27,6 +27,8 @@ use crate::{clock, error::CliError};
 
 /// What messages call the source of the list of processes.
 pub(super) const PROCESS_LIST_NAME: &str = "/proc";
+/// How often a walk over the descendants starts again at this process, to find adopted orphans.
+const MAX_WALKS: usize = 4;
 
 /// Returns a link to this program's binary. It still works if the file was replaced while the
 /// wrapper waited.
@@ -87,6 +89,16 @@ pub(super) fn ignored_signals() -> io::Result<SignalSet> {
 /// empty on a kernel without `CONFIG_PROC_CHILDREN`.
 pub(super) fn children() -> Vec<Pid> {
     let ids = fs::read_to_string("/proc/thread-self/children").unwrap_or_default();
+    ids.split_whitespace().filter_map(parse_pid).collect()
+}
+
+/// Returns the children of all threads of another process.
+fn children_of(pid: Pid) -> Vec<Pid> {
+    let threads = fs::read_dir(format!("/proc/{}/task", pid.as_raw_pid()));
+    let threads = threads.into_iter().flatten().flatten();
+    let ids: String = threads
+        .filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok())
+        .collect();
     ids.split_whitespace().filter_map(parse_pid).collect()
 }
 
@@ -153,35 +165,53 @@ impl DescendantTracker {
 /// But a child of this process is always found, if it existed at the start. `visit` is called
 /// during the scan, which gives it a chance to catch a process that keeps forking and exiting.
 ///
-/// Fails at `timeout_at`, because a scan can take long on a busy machine with many processes.
+/// This first walks down the kernel's lists of children, which is quick however many other
+/// processes there are. Those lists can be incomplete, so a scan of all processes follows. It fails
+/// at `timeout_at`, because that scan can take long on a busy machine.
 fn for_each_descendant(
     spared: &[Pid],
     timeout_at: Option<Instant>,
     mut visit: impl FnMut(ProcessInfo),
 ) -> io::Result<()> {
-    // The start times of this process and of the descendants found so far.
-    let mut ancestors = HashMap::from([(getpid().as_raw_pid(), 0)]);
+    let mut known = KnownDescendants::new();
+    let read_if_new = |pid: Pid, known: &KnownDescendants| {
+        if timeout_at.is_some_and(|at| clock::now() >= at) {
+            Err(ErrorKind::TimedOut.into())
+        } else if spared.contains(&pid) || known.contains(pid) {
+            Ok(None)
+        } else {
+            ProcessInfo::read(pid)
+        }
+    };
+
+    for _ in 0..MAX_WALKS {
+        let mut pending = children();
+        while let Some(pid) = pending.pop() {
+            if let Some(process) = read_if_new(pid, &known)?
+                && known.add_if_child(&process)
+            {
+                // List its children before `visit` can kill it, which gives them another parent.
+                pending.extend(children_of(pid));
+                visit(process);
+            }
+        }
+    }
+
     // The other processes, by parent. Ids wrap around, so a child can come before its parent.
     let mut unattached: HashMap<RawPid, Vec<ProcessInfo>> = HashMap::new();
-
     for entry in fs::read_dir("/proc")? {
-        if timeout_at.is_some_and(|at| clock::now() >= at) {
-            return Err(ErrorKind::TimedOut.into());
-        }
-
-        let pid = entry?.file_name().to_str().and_then(parse_pid);
-        let Some(pid) = pid.filter(|pid| !spared.contains(pid)) else {
+        let Some(pid) = entry?.file_name().to_str().and_then(parse_pid) else {
             continue;
         };
 
-        let mut candidates = Vec::from_iter(ProcessInfo::read(pid)?);
+        let mut candidates = Vec::from_iter(read_if_new(pid, &known)?);
         while let Some(process) = candidates.pop() {
-            // A parent that is younger than its child has only reused the real parent's id.
-            let parent_start = ancestors.get(&process.parent);
-            if parent_start.is_some_and(|start| *start <= process.start_time) {
-                let id = process.pid.as_raw_pid();
-                ancestors.insert(id, process.start_time);
-                candidates.extend(unattached.remove(&id).unwrap_or_default());
+            if known.add_if_child(&process) {
+                candidates.extend(
+                    unattached
+                        .remove(&process.pid.as_raw_pid())
+                        .unwrap_or_default(),
+                );
                 visit(process);
             } else {
                 unattached.entry(process.parent).or_default().push(process);
@@ -190,6 +220,30 @@ fn for_each_descendant(
     }
 
     Ok(())
+}
+
+/// The start times of this process and of the descendants that have been found, by id.
+struct KnownDescendants(HashMap<RawPid, u64>);
+
+impl KnownDescendants {
+    fn new() -> Self {
+        Self(HashMap::from([(getpid().as_raw_pid(), 0)]))
+    }
+
+    fn contains(&self, pid: Pid) -> bool {
+        self.0.contains_key(&pid.as_raw_pid())
+    }
+
+    /// Adds a process if its parent is known, and returns whether it is.
+    fn add_if_child(&mut self, process: &ProcessInfo) -> bool {
+        // A parent that is younger than its child has only reused the real parent's id.
+        let parent_start = self.0.get(&process.parent);
+        let is_child = parent_start.is_some_and(|start| *start <= process.start_time);
+        if is_child {
+            self.0.insert(process.pid.as_raw_pid(), process.start_time);
+        }
+        is_child
+    }
 }
 
 /// A process, as `/proc/PID/stat` described it at some point.

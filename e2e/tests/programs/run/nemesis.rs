@@ -150,9 +150,12 @@ fn inject_faults(backend: &str, key: usize, rounds: usize) {
             break;
         }
 
-        // Continue any wrapper that the last round stopped, and occasionally kill a waiter.
+        // Continue any wrapper that the last round stopped, and occasionally kill a waiter. If
+        // the record is out of date, a supposed waiter may be the holder.
+        let command = parse_pid(command);
+        let is_current = process_state(command).is_some();
         for (index, wrapper) in wrappers.iter().enumerate() {
-            let is_victim = index != holder && random_range(0..8) == 0;
+            let is_victim = is_current && index != holder && random_range(0..8) == 0;
             wrapper.signal_group(if is_victim {
                 Signal::KILL
             } else {
@@ -167,7 +170,6 @@ fn inject_faults(backend: &str, key: usize, rounds: usize) {
         };
 
         // The holder may already have lost its lock if the machine stalled.
-        let command = parse_pid(command);
         if process_state(command).is_none() {
             continue;
         }
