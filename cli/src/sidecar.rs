@@ -97,9 +97,11 @@ pub(crate) fn hide_private_sidecar_option(option: clap::Arg) -> clap::Arg {
     }
 }
 
-/// Returns the value of an environment variable, unless it is empty.
+/// Returns the value of an environment variable, unless it is empty. One that is not UTF-8 must not
+/// count as unset, because the lock would then be somewhere else.
 fn variable(name: &'static str) -> Option<String> {
-    env::var(unless_empty(name)?).ok()
+    let value = env::var_os(unless_empty(name)?)?;
+    Some(value.to_string_lossy().into_owned())
 }
 
 /// Returns the name of an environment variable, or `None` if it is empty. Templates often set a

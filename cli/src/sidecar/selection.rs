@@ -4,12 +4,12 @@
 //! it leaves alone all variables that select a sidecar or a policy, with two exceptions, if it has
 //! taken its own backend from `PAWL_BACKEND`:
 //!
-//! * It replaces a URL that contains a password with [`OUTER_BACKEND`]. An inner run that finds
+//! * It replaces a URL that contains a password with a placeholder. An inner run that finds
 //!   this value shares the outer run's sidecar, if both have the same policy.
 //! * Unless it has `--set`, it sets `PAWL_URL` for client libraries. An inner run recognizes that
 //!   value, and does not take it for the user's choice.
 
-use std::{env, process::Command};
+use std::process::Command;
 
 use serde::{Deserialize, Serialize};
 
@@ -23,9 +23,9 @@ const URL_VARIABLE: &str = "PAWL_URL";
 /// The variable with an [`OuterSidecar`], as JSON.
 const OUTER_VARIABLE: &str = "PAWL_OUTER_SIDECAR";
 
-/// Stands for the backend of the [`OuterSidecar`]. If `PAWL_BACKEND` were removed instead, a script
-/// would fall back to its default, and lock somewhere else.
-const OUTER_BACKEND: &str = "outer-run";
+/// The start of the placeholder for the backend of an [`OuterSidecar`]. If `PAWL_BACKEND` were
+/// removed instead, a script would fall back to its default, and lock somewhere else.
+const PLACEHOLDER_PREFIX: &str = "outer-run:";
 
 const DEFAULT_URL: &str = "http://127.0.0.1:4600";
 
@@ -53,13 +53,18 @@ impl OuterSidecar {
         serde_json::from_str(&variable(OUTER_VARIABLE)?).ok()
     }
 
+    /// Returns the value of `PAWL_BACKEND` that stands for the backend of this sidecar.
+    fn placeholder(&self) -> String {
+        format!("{PLACEHOLDER_PREFIX}{}", self.url)
+    }
+
     /// Makes this sidecar the outer one of `command`.
     pub(super) fn export(&self, command: &mut Command, options: &SidecarOptions) {
         let json = serde_json::to_string(self).expect("strings can be serialized");
         command.env(OUTER_VARIABLE, json);
 
         if variable(BACKEND_VARIABLE).is_some_and(|url| may_have_password(&url)) {
-            command.env(BACKEND_VARIABLE, OUTER_BACKEND);
+            command.env(BACKEND_VARIABLE, self.placeholder());
         }
         if options.policy_fields.is_empty() {
             command.env(URL_VARIABLE, &self.url);
@@ -80,9 +85,7 @@ impl SidecarOptions {
     /// each other, because the lock might then not be the one that the user meant.
     pub(super) fn select(&self) -> Result<SelectedSidecar, CliError> {
         let usage = |message: &str| Err(CliError::Usage(message.into()));
-        let outer = OuterSidecar::from_env();
-        let user_url = variable(URL_VARIABLE)
-            .filter(|url| outer.as_ref().is_none_or(|outer| outer.url != *url));
+        let user_url = user_url();
 
         let url = match (&self.backend, &self.sidecar, variable(BACKEND_VARIABLE)) {
             (Some(_), Some(_), _) => {
@@ -117,13 +120,19 @@ impl SidecarOptions {
             )));
         }
 
-        if url != OUTER_BACKEND {
+        if !url.starts_with(PLACEHOLDER_PREFIX) {
             let is_argument = self.backend.is_some();
             return Ok(SelectedSidecar::Private(BackendUrl { url, is_argument }));
         }
-        match outer.filter(|outer| outer.policy_fields == self.all_policy_fields()) {
-            Some(outer) => Ok(SelectedSidecar::Outer(outer)),
+        match OuterSidecar::from_env().filter(|outer| outer.placeholder() == url) {
+            Some(outer) if outer.policy_fields == self.all_policy_fields() => {
+                Ok(SelectedSidecar::Outer(outer))
+            }
             None => usage(
+                "PAWL_BACKEND stands for the backend of a `pawl run` other than the nearest outer \
+                 one; set PAWL_BACKEND again, or choose with --backend or --sidecar",
+            ),
+            Some(_) => usage(
                 "the outer `pawl run` keeps the login in PAWL_BACKEND to itself, and its sidecar \
                  has another --set or PAWL_SET than this command; give both the same, set \
                  PAWL_BACKEND again, or choose with --backend or --sidecar",
@@ -133,17 +142,23 @@ impl SidecarOptions {
 
     /// Returns the URL for a command that only a running sidecar can serve.
     pub(super) fn running_url(&self) -> String {
-        let url = self.sidecar.clone().or(variable(URL_VARIABLE));
+        let url = self.sidecar.clone().or_else(user_url);
         url.unwrap_or_else(local_url)
     }
 
     /// Returns the assignments for a private sidecar, in the order in which it applies them.
     pub(super) fn all_policy_fields(&self) -> Vec<String> {
-        let from_variable = env::var(SET_VARIABLE).unwrap_or_default();
+        let from_variable = variable(SET_VARIABLE).unwrap_or_default();
         let lines = from_variable.lines().filter(|line| !line.is_empty());
         let lines = lines.map(str::to_owned);
         lines.chain(self.policy_fields.iter().cloned()).collect()
     }
+}
+
+/// Returns the value of `PAWL_URL`, unless an outer run has set it.
+fn user_url() -> Option<String> {
+    let outer_url = OuterSidecar::from_env().map(|outer| outer.url);
+    variable(URL_VARIABLE).filter(|url| Some(url) != outer_url.as_ref())
 }
 
 /// Returns the URL from the sidecar's own variables, so `pawl` needs no options in its container.

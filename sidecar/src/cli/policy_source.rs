@@ -93,7 +93,13 @@ impl PolicySourceArgs {
 
     /// Validates the flags. With `--private`, this blocks until the parent has sent the URL.
     pub(super) fn into_source(self) -> Result<PolicySource, ConfigError> {
-        let set_variable = std::env::var(SET.env).unwrap_or_default();
+        // A value that is not UTF-8 must not count as unset.
+        let variable = |name| {
+            let value = std::env::var_os(name).unwrap_or_default();
+            value.to_string_lossy().into_owned()
+        };
+
+        let set_variable = variable(SET.env);
         let flags = self.set.iter().map(String::as_str);
         let assignments = set_variable.lines().chain(flags);
         let assignments: Vec<_> = assignments.filter(|line| !line.is_empty()).collect();
@@ -105,12 +111,8 @@ impl PolicySourceArgs {
                 ConfigError::new(BACKEND, problem, "write it on one line")
             })?)
         } else {
-            let variable = || {
-                std::env::var(BACKEND.env)
-                    .ok()
-                    .filter(|url| !url.is_empty())
-            };
-            self.backend.clone().or_else(variable)
+            let from_variable = Some(variable(BACKEND.env)).filter(|url| !url.is_empty());
+            self.backend.clone().or(from_variable)
         };
 
         let conflict = |setting, other: SettingName| {

@@ -131,3 +131,26 @@ fn a_run_with_a_sidecar_of_its_own_does_not_wait_for_the_outer_run() {
         ))
         .assert_exit_with(EXIT_USAGE, "not re-entrant");
 }
+
+#[test]
+fn a_run_in_between_does_not_redirect_a_saved_backend() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    let (_protected, protected) = start_protected_redis();
+    fixture.write(
+        "script",
+        "PAWL_BACKEND=memory pawl run a env PAWL_BACKEND=$PAWL_BACKEND pawl run b true",
+    );
+
+    fixture
+        .shell(&format!("PAWL_BACKEND={protected} pawl run k sh script"))
+        .assert_exit_with(EXIT_USAGE, "other than the nearest outer one");
+}
+
+#[test]
+fn a_backend_that_is_not_utf8_is_not_ignored() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+
+    fixture
+        .shell(r"PAWL_BACKEND=$(printf 'redis://\351') pawl run k true")
+        .assert_exit(EXIT_USAGE);
+}
