@@ -124,6 +124,11 @@ impl BackendUrl {
         let (settings, fields) = parameters::parse(kind, query)?;
         let user = settings.get(Setting::User).map(str::to_owned);
         let password = settings.get(Setting::Password).map(str::to_owned);
+        // Clients differ in whether the login of `redis://ann@host` is a user or a password.
+        if kind == BackendKind::Redis && password.is_some() && login.password.is_some() {
+            let remedy = "remove one of them, and write a user without a password as `user:@`";
+            return Err(BackendUrlError::new("the URL has two passwords", remedy));
+        }
         login.username = user.or(login.username);
         login.password = password.map(Secret::new).or(login.password);
 

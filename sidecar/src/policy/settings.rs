@@ -3,7 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use pawl_backends::Scope;
-use pawl_crds::{AuthMode, KeyPattern, LockPolicy, names::DEFAULT_NAMESPACE};
+use pawl_crds::{
+    AuthMode, KeyPattern, LockPolicy,
+    names::{self, DEFAULT_NAMESPACE},
+};
 use pawl_lock::{
     Namespace, PolicyName, Ttl,
     lease::{QueueOrder, RenewMode},
@@ -30,7 +33,8 @@ pub struct SettingsError {
 /// Converts a validated policy to the engine's settings.
 ///
 /// # Errors
-/// Returns a [`SettingsError`] for values that the schema should have rejected.
+/// Returns a [`SettingsError`] for values that the schema should have rejected, and for an invalid
+/// endpoint in the environment.
 pub fn settings(
     policy: &LockPolicy,
     origin: PolicyOrigin,
@@ -90,7 +94,7 @@ pub fn settings(
         max_waiters: keys.max_waiters,
         requires_token: sidecar.auth == AuthMode::Token,
         backend: BackendConfig {
-            spec: with_resolved_endpoint(backend.clone()),
+            spec: with_resolved_endpoint(backend.clone())?,
             policy: name.clone(),
             namespace: namespace.clone(),
             scope,
@@ -105,13 +109,30 @@ pub fn settings(
 
 /// Fills in the endpoint of a bucket from the environment, so that requests, the probe of the
 /// server and messages all use the same one.
-fn with_resolved_endpoint(mut backend: pawl_crds::BackendSpec) -> pawl_crds::BackendSpec {
-    if let Some(bucket) = &mut backend.bucket
-        && bucket.endpoint.is_none()
-    {
-        bucket.endpoint = pawl_backends::bucket::endpoint_from_env(&bucket.url);
+fn with_resolved_endpoint(
+    mut backend: pawl_crds::BackendSpec,
+) -> Result<pawl_crds::BackendSpec, SettingsError> {
+    let Some(bucket) = backend.bucket.as_mut().filter(|it| it.endpoint.is_none()) else {
+        return Ok(backend);
+    };
+    let endpoint = pawl_backends::bucket::endpoint_from_env(&bucket.url);
+    bucket.endpoint = endpoint.map(|url| url.trim_end_matches('/').to_owned());
+
+    // The variable must follow the same rules as the field.
+    let policy = serde_json::json!({
+        "apiVersion": names::API_VERSION,
+        "kind": names::KIND,
+        "metadata": {"name": "default"},
+        "spec": {"backend": backend},
+    });
+    let violations = pawl_crds::validate(&policy).err().unwrap_or_default();
+    match violations.first() {
+        None => Ok(backend),
+        Some(violation) => Err(SettingsError {
+            field: "AWS_ENDPOINT_URL",
+            message: format!("it is the default of the bucket's endpoint, and {violation}"),
+        }),
     }
-    backend
 }
 
 fn slot_config(

@@ -5,7 +5,7 @@ use pawl_e2e::server::{
     postgres::{PostgresOptions, PostgresServer},
     redis::{RedisOptions, RedisServer},
 };
-use pawl_fixtures::cli::{CliFixture, EXIT_BUSY, EXIT_UNAVAILABLE, TestProcess};
+use pawl_fixtures::cli::{CliFixture, EXIT_BUSY, EXIT_UNAVAILABLE, EXIT_USAGE, TestProcess};
 
 /// Starts a server on which the role `app` needs the password `s3cret`, except for the database
 /// `postgres`.
@@ -192,5 +192,17 @@ fn all_spellings_of_a_redis_database_share_its_locks() {
         fixture
             .run(&format!("-n --backend {other} k"), "true")
             .assert_exit(code);
+    }
+}
+
+#[test]
+fn an_endpoint_in_the_environment_follows_the_rules_of_the_field() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+
+    for endpoint in ["http://ann:hunter2@127.0.0.1:1", "minio 9000"] {
+        let line = format!("AWS_ENDPOINT_URL='{endpoint}' pawl run --backend s3://locks k true");
+        let mut run = fixture.shell(&line);
+        run.assert_exit_with(EXIT_USAGE, "AWS_ENDPOINT_URL");
+        assert!(!run.output().contains("hunter2"), "{}", run.output());
     }
 }

@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use pawl_crds::BackendKind;
 
 use self::Treatment::{Ignore, Map, MapTo, Refuse};
-use super::{BackendUrlError, SEE_URLS, percent_decode};
+use super::{BackendUrlError, ReadVariable, SEE_URLS, percent_decode};
 
 /// The maximum length of an unknown name that an error repeats.
 const MAX_QUOTED_NAME_BYTES: usize = 64;
@@ -112,6 +112,19 @@ const POSTGRES: ParameterTable = &[
     ("sslaccept", ALWAYS_VERIFIED),
 ];
 
+/// The variables of libpq that protect a connection, each with the parameter that it stands for.
+const LIBPQ_VARIABLES: [(&str, &str); 9] = [
+    ("PGSSLMODE", "sslmode"),
+    ("PGSSLROOTCERT", "sslrootcert"),
+    ("PGREQUIRESSL", "requiressl"),
+    ("PGCHANNELBINDING", "channel_binding"),
+    ("PGGSSENCMODE", "gssencmode"),
+    ("PGREQUIREAUTH", "require_auth"),
+    ("PGSSLCRL", "sslcrl"),
+    ("PGSSLCRLDIR", "sslcrldir"),
+    ("PGSSLMINPROTOCOLVERSION", "ssl_min_protocol_version"),
+];
+
 const REDIS: ParameterTable = &[
     ("db", Map(Setting::Database)),
     ("username", Map(Setting::User)),
@@ -192,6 +205,11 @@ pub(super) fn parse(
         let value = percent_decode(value);
 
         match find_treatment(kind, name, &value) {
+            // A script has expanded a variable that is not set.
+            Some(Map(Setting::SslMode)) if value.is_empty() => {
+                let remedy = "write sslmode=require or sslmode=disable";
+                return Err(BackendUrlError::new("the URL's sslmode is empty", remedy));
+            }
             Some(Map(setting)) => settings.set(setting, name, &value),
             Some(MapTo(setting, value)) => settings.set(setting, name, value),
             Some(Ignore) => {}
@@ -202,11 +220,41 @@ pub(super) fn parse(
             None if pawl_crds::is_field(&format!("spec.backend.{kind}.{name}")) => {
                 fields.push((name.to_owned(), value));
             }
-            None => return Err(unknown_parameter(name)),
+            None => return Err(unknown_parameter(name, &settings)),
         }
     }
 
     Ok((settings, fields))
+}
+
+/// Adds the settings that libpq's variables give, unless the URL has given them. Fails if a variable
+/// asks for a check that Pawl cannot make.
+pub(super) fn add_libpq_defaults(
+    settings: &mut ConnectionSettings,
+    variable: ReadVariable<'_>,
+) -> Result<(), BackendUrlError> {
+    for (name, parameter) in LIBPQ_VARIABLES {
+        let Some(value) = variable(name) else {
+            continue;
+        };
+
+        let (setting, value) = match find_treatment(BackendKind::Postgres, parameter, &value) {
+            Some(Map(setting)) => (setting, value.as_str()),
+            Some(MapTo(setting, value)) => (setting, value),
+            Some(Ignore) => continue,
+            Some(Refuse(_)) | None => {
+                let remedy = "Pawl cannot enforce it, so set it only for the command, with `env`";
+                return Err(BackendUrlError::new(
+                    format!("{name} is not supported"),
+                    remedy,
+                ));
+            }
+        };
+        if settings.get(setting).is_none() {
+            settings.set(setting, name, value);
+        }
+    }
+    Ok(())
 }
 
 fn find_treatment(kind: BackendKind, name: &str, value: &str) -> Option<Treatment> {
@@ -226,9 +274,10 @@ fn find_treatment(kind: BackendKind, name: &str, value: &str) -> Option<Treatmen
     row.map(|(_, treatment)| *treatment)
 }
 
-fn unknown_parameter(name: &str) -> BackendUrlError {
-    // Anything but a plain name may be the rest of a password that has an unescaped `&`.
-    let is_plain = name.len() <= MAX_QUOTED_NAME_BYTES
+fn unknown_parameter(name: &str, earlier: &ConnectionSettings) -> BackendUrlError {
+    // The name may be the rest of a password that has an unescaped `&`.
+    let is_plain = earlier.get(Setting::Password).is_none()
+        && name.len() <= MAX_QUOTED_NAME_BYTES
         && name
             .bytes()
             .all(|byte| byte.is_ascii_alphabetic() || b"_.".contains(&byte));

@@ -6,7 +6,7 @@ use pawl_kit::secrets::Secret;
 
 use super::{
     BackendUrl, BackendUrlError, ReadVariable,
-    parameters::{ConnectionSettings, Setting},
+    parameters::{ConnectionSettings, Setting, add_libpq_defaults},
     percent_decode, split_path,
 };
 use crate::policy::OptionalLogin;
@@ -154,13 +154,9 @@ fn apply_tls(
     variable: ReadVariable<'_>,
 ) -> Result<String, BackendUrlError> {
     let url_wants_tls = settings.wants_tls();
-    for (setting, name) in [
-        (Setting::SslMode, "PGSSLMODE"),
-        (Setting::Authorities, "PGSSLROOTCERT"),
-    ] {
-        if settings.get(setting).is_none() {
-            settings.set(setting, name, &variable(name).unwrap_or_default());
-        }
+    add_libpq_defaults(&mut settings, variable)?;
+    if settings.get(Setting::ChannelBindingRequired).is_some() {
+        url.spec["channelBinding"] = "Require".into();
     }
 
     let is_required = [Setting::TlsRequired, Setting::ChannelBindingRequired]
@@ -171,7 +167,8 @@ fn apply_tls(
         None if !settings.wants_tls() => return Ok(String::new()),
         None => "require",
         Some("disable") if is_required => {
-            let problem = format!("{described_mode} contradicts a parameter that needs TLS");
+            let problem =
+                format!("{described_mode} contradicts a parameter or a variable that needs TLS");
             return Err(BackendUrlError::new(
                 problem,
                 "write sslmode=require in the URL",

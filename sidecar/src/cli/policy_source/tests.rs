@@ -200,6 +200,37 @@ fn the_url_wins_over_the_variables_of_libpq() {
 }
 
 #[test]
+fn no_variable_that_protects_the_password_is_ignored() {
+    let build_with = |name, value| build_in(&[(name, value)], "postgres://ann@h/db", &[]);
+
+    for (name, value, expected) in [
+        (
+            "PGREQUIRESSL",
+            "1",
+            json!({"url": "postgres://h/db?sslmode=require"}),
+        ),
+        (
+            "PGCHANNELBINDING",
+            "require",
+            json!({"url": "postgres://h/db?sslmode=require", "channelBinding": "Require"}),
+        ),
+        ("PGGSSENCMODE", "disable", json!({"url": "postgres://h/db"})),
+    ] {
+        let expected: BackendSpec = serde_json::from_value(json!({"postgres": expected})).unwrap();
+        let policy = build_with(name, value).unwrap();
+        assert_eq!(policy.settings().backend.spec, expected, "{name}");
+    }
+
+    for (name, value) in [
+        ("PGGSSENCMODE", "require"),
+        ("PGREQUIREAUTH", "scram-sha-256"),
+    ] {
+        let error = build_with(name, value).unwrap_err();
+        assert!(error.contains(name), "{error}");
+    }
+}
+
+#[test]
 fn the_login_in_the_variables_goes_only_to_their_own_server() {
     for (variable, is_used) in [
         (("PGHOST", ""), true),
@@ -223,6 +254,9 @@ fn the_login_in_the_variables_goes_only_to_their_own_server() {
 fn a_url_whose_meaning_cannot_be_kept_is_refused_without_its_password() {
     for (url, expected) in [
         ("postgres://h/db?password=a&hunter2", "malformed parameter"),
+        ("postgres://h/db?password=a&hunter", "malformed parameter"),
+        ("postgres://h/db?sslmode=", "sslmode is empty"),
+        ("redis://ann@h?password=hunter2", "two passwords"),
         (
             "postgres://h/db?secret=hunter2",
             "parameter secret is unknown",
