@@ -123,12 +123,17 @@ impl EngineState {
         };
 
         // A semaphore has passed these checks as a whole. Repeating them for its steps would refuse
-        // a waiter just when it reaches the head of the queue.
+        // a waiter just when it reaches the head of the queue. But a caller that skips has no place
+        // to lose, and no gate limits the number of such callers' steps.
         if !role.is_step() {
-            for key in std::iter::once(&key).chain(&remaining) {
+            let keys = std::iter::once(&key).chain(&remaining);
+            for key in keys.clone() {
                 settings.check_key_allowed(key)?;
             }
-            self.admit(now, &backend, &key)?;
+            self.admit(now, &backend, keys)?;
+        } else if options.skips_if_held && self.waiters.len() >= self.limits.waiters {
+            let limit = self.limits.waiters;
+            return Err(EngineError::limit_reached(LimitKind::Waiters, limit));
         }
 
         let slot = self.slots.get_or_create(&backend, key, &mut self.timers)?;
@@ -165,13 +170,13 @@ impl EngineState {
         Ok(id)
     }
 
-    /// Fails if the policy or the sidecar has no room for another request, whose first key is
-    /// `key`. A request is admitted once, before it has a place in any queue.
-    pub(super) fn admit(
+    /// Fails if the policy or the sidecar has no room for another request for `keys`. A request is
+    /// admitted once, before it has a place in any queue.
+    pub(super) fn admit<'a>(
         &self,
         now: Instant,
         backend: &PolicyBackend,
-        key: &Key,
+        keys: impl Iterator<Item = &'a Key> + Clone,
     ) -> Result<(), EngineError> {
         let max_waiters = backend.settings.borrow().max_waiters as usize;
         if backend.waiter_count.get() >= max_waiters {
@@ -201,7 +206,7 @@ impl EngineState {
             }
         }
 
-        self.slots.check_max_held(backend, key)
+        self.slots.check_max_held(backend, keys)
     }
 
     /// Queues the acquire event for the slot of the waiter's current key.

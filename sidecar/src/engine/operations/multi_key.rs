@@ -20,15 +20,15 @@ use crate::engine::{
 };
 
 impl EngineState {
-    /// Queues a multi-key waiter for its next key, or fails it if that would exceed a limit.
+    /// Queues a multi-key waiter for its next key, or fails it if that would exceed the sidecar's
+    /// limit of keys.
     pub(crate) fn acquire_next_key(&mut self, id: WaiterId, key: Key) {
         let Some(waiter) = self.waiters.get(id) else {
             return;
         };
 
         let backend = Rc::clone(&waiter.backend);
-        let room = self.slots.check_max_held(&backend, &key);
-        match room.and_then(|()| self.slots.get_or_create(&backend, key, &mut self.timers)) {
+        match self.slots.get_or_create(&backend, key, &mut self.timers) {
             Ok(slot) => {
                 self.waiters.move_to(id, slot);
                 self.send_to_slot(id);

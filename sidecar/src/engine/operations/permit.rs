@@ -94,7 +94,8 @@ impl Engine {
 
         let backend = self.state().serving_backend(policy)?;
         let started_at = self.clock().now();
-        self.state().admit(started_at, &backend, &base)?;
+        self.state()
+            .admit(started_at, &backend, std::iter::once(&base))?;
 
         let place = Rc::default();
         let acquire = PermitAcquire {

@@ -135,22 +135,24 @@ impl SlotTable {
         self.entries.keys().collect()
     }
 
-    /// Fails if using the key would exceed the policy's `maxHeld`.
-    pub(crate) fn check_max_held(
+    /// Fails if using the keys would exceed the policy's `maxHeld`.
+    pub(crate) fn check_max_held<'a>(
         &self,
         backend: &PolicyBackend,
-        key: &Key,
+        keys: impl Iterator<Item = &'a Key> + Clone,
     ) -> Result<(), EngineError> {
         let max_held = backend.settings.borrow().max_held as usize;
-        if backend.active_slots.get() < max_held {
+        let room = max_held.saturating_sub(backend.active_slots.get());
+        let is_unused = |key: &&Key| {
+            let existing = backend.slots.borrow().get(*key).copied();
+            let entry = existing.and_then(|id| self.get(id));
+            entry.is_none_or(|entry| entry.usage.has_no_users())
+        };
+
+        if keys.clone().count() <= room || keys.filter(is_unused).count() <= room {
             return Ok(());
         }
-
-        let existing = backend.slots.borrow().get(key).copied();
-        match existing.and_then(|id| self.get(id)) {
-            Some(entry) if !entry.usage.has_no_users() => Ok(()),
-            _ => Err(EngineError::limit_reached(LimitKind::MaxHeld, max_held)),
-        }
+        Err(EngineError::limit_reached(LimitKind::MaxHeld, max_held))
     }
 
     /// Returns the slot of a key, and creates it if necessary. Fails if that would exceed the

@@ -233,21 +233,23 @@ fn removing_the_policy_fails_a_partial_acquire() {
 }
 
 #[test]
-fn reaching_a_limit_releases_the_keys_acquired_so_far() {
+fn the_limit_of_held_keys_applies_once_to_all_keys_of_a_request() {
     let spec = "{backend: {memory: {}}, lease: {retain: 0s}, keys: {maxHeld: 2}}";
     with_harness(spec, async |harness| {
-        let result = poll_once(
-            &mut harness
-                .begin_multi_key_acquire(&["a", "b", "c"], wait_secs(9))
-                .unwrap(),
-        );
+        let begin = |keys| harness.begin_multi_key_acquire(keys, wait_secs(9));
+        let refused = begin(&["a", "b", "c"]).map(drop);
         assert!(
-            matches!(result, Some(Err(EngineError::LimitReached { .. }))),
-            "{result:?}"
+            matches!(refused, Err(EngineError::LimitReached { .. })),
+            "{refused:?}"
         );
 
-        run_tasks().await;
-        assert_eq!(harness.slot_count(), 0);
+        // Another key takes the room that the waiter was admitted for.
+        let first = begin(&["a"]).unwrap().await.unwrap();
+        let waiter = begin(&["a", "b"]).unwrap();
+        begin(&["c"]).unwrap().await.unwrap();
+
+        harness.engine.release(&first.lease_id).await.unwrap();
+        waiter.await.unwrap();
     });
 }
 
