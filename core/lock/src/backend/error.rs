@@ -60,6 +60,10 @@ pub enum RetryAdvice {
 }
 
 impl BackendError {
+    /// The [reason](Self::reason) for a call that was not sent because it has expired in a queue
+    /// that was moving. Its cause is the load, and not the server.
+    pub const QUEUE_TOO_LONG: &'static str = "QueueTooLong";
+
     /// Creates an error. The message is shown to callers and operators. It should name the server
     /// and the remedy, and must not contain secrets.
     pub fn new(

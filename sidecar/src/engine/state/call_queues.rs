@@ -18,9 +18,6 @@ use super::{
 };
 use crate::engine::SlotId;
 
-/// The reason of the error for a call that has expired in a queue that was moving.
-pub(crate) const QUEUE_TOO_LONG: &str = "QueueTooLong";
-
 /// Returns the error for a call that has expired in its queue. `has_progress` says whether others
 /// of its kind have succeeded meanwhile. If so, the cause is the load and not the backend.
 pub(crate) fn queue_timeout_error(has_progress: bool) -> BackendError {
@@ -29,7 +26,7 @@ pub(crate) fn queue_timeout_error(has_progress: bool) -> BackendError {
         "the call was not sent, because too many others are waiting for the backend's response",
     );
     if has_progress {
-        error.with_reason(QUEUE_TOO_LONG)
+        error.with_reason(BackendError::QUEUE_TOO_LONG)
     } else {
         error
     }

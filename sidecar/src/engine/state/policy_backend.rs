@@ -16,10 +16,7 @@ use pawl_lock::{
 use tokio::sync::Notify;
 
 use super::{
-    call_queues::{CallQueues, QUEUE_TOO_LONG},
-    health::BackendHealth,
-    mailbox::Mailbox,
-    query_queues::QueryQueues,
+    call_queues::CallQueues, health::BackendHealth, mailbox::Mailbox, query_queues::QueryQueues,
 };
 use crate::{
     engine::{
@@ -186,7 +183,9 @@ impl PolicyBackend {
     /// Wraps the error of a backend call, adding a retry delay for the caller. A call that only the
     /// load has kept from being sent has reached a limit instead.
     pub(crate) fn wrap_error(&self, now: Instant, error: Arc<BackendError>) -> EngineError {
-        if error.reason() == Some(QUEUE_TOO_LONG) && error.outcome() == CallOutcome::NotApplied {
+        if error.reason() == Some(BackendError::QUEUE_TOO_LONG)
+            && error.outcome() == CallOutcome::NotApplied
+        {
             return EngineError::limit_reached(LimitKind::Calls, self.opened.profile.max_calls);
         }
 

@@ -13,6 +13,9 @@ use pawl_lock::{BackendError, Instant, backend::ErrorCategory};
 const ATTEMPT_INTERVAL: Duration = Duration::from_millis(40);
 /// How many attempts may run ahead of the sustained rate after an idle period.
 const MAX_BURST: u32 = 100;
+/// How long an attempt may wait for its turn. This is less than the default timeout of a call, so
+/// that the caller learns the true reason.
+const MAX_WAIT: Duration = Duration::from_millis(1500);
 /// The maximum time for which a `Retry-After` header blocks renewals and releases.
 pub(super) const MAX_RENEWAL_DELAY: Duration = Duration::from_secs(1);
 /// The maximum time for which a `Retry-After` header blocks new attempts.
@@ -35,16 +38,28 @@ struct BudgetState {
 
 impl RequestBudget {
     /// Waits until the rate limit admits an attempt or a piece of background work. Fails while a
-    /// `Retry-After` delay is in effect. Cancel safe.
+    /// `Retry-After` delay is in effect, and after [`MAX_WAIT`]. Cancel safe.
     pub(super) async fn admit(&self, clock: &Clock) -> Result<(), BackendError> {
         self.check_retry_after(clock.now(), MAX_ATTEMPT_DELAY)?;
 
+        tokio::select! {
+            biased;
+            () = self.wait_for_turn(clock) => Ok(()),
+            () = clock.sleep(MAX_WAIT) => {
+                let message = "the call was not sent, because this sidecar makes too many requests \
+                               to the API server";
+                let error = BackendError::not_applied(ErrorCategory::Unavailable, message);
+                Err(error.with_reason(BackendError::QUEUE_TOO_LONG))
+            }
+        }
+    }
+
+    async fn wait_for_turn(&self, clock: &Clock) {
         let mut due = self.0.next_due.lock().await;
         clock
             .sleep_until(due.saturating_sub(ATTEMPT_INTERVAL * MAX_BURST))
             .await;
         *due = clock.now().max(*due).saturating_add(ATTEMPT_INTERVAL);
-        Ok(())
     }
 
     /// Fails while the server's `Retry-After` delay, capped at `max_delay`, is in effect.
@@ -97,5 +112,20 @@ mod tests {
 
         clock_handle.advance(Duration::from_secs(1));
         assert_eq!(count_admitted(), 25);
+    }
+
+    #[test]
+    fn an_attempt_whose_turn_does_not_come_is_refused_as_overload() {
+        let (clock, clock_handle) = Clock::manual();
+        let budget = RequestBudget::default();
+        while budget.admit(&clock).now_or_never().is_some() {}
+
+        let [mut first, mut second] = [(); 2].map(|()| Box::pin(budget.admit(&clock)));
+        assert!((&mut first).now_or_never().is_none());
+        assert!((&mut second).now_or_never().is_none());
+        clock_handle.advance(MAX_WAIT);
+
+        let error = second.now_or_never().unwrap().unwrap_err();
+        assert_eq!(error.reason(), Some(BackendError::QUEUE_TOO_LONG));
     }
 }
