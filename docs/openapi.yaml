@@ -858,6 +858,9 @@ components:
               owner: { $ref: "#/components/schemas/Owner" }
               mode: { $ref: "#/components/schemas/Mode" }
               waitedMs: { $ref: "#/components/schemas/Millis" }
+              forPermit:
+                description: Present and true if the caller takes any of several permits.
+                type: boolean
         waiters: { type: integer, minimum: 0 }
     OverviewOfAll:
       type: object

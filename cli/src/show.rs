@@ -69,6 +69,10 @@ pub(crate) fn is_free(state: &Value) -> bool {
 /// Describes each permit of a free key that is not free itself. Nothing tells how many permits the
 /// callers use, so this looks at all that are possible.
 pub(crate) fn describe_other_permits(sidecar: &SidecarClient<'_>, key: &Key) -> Vec<String> {
+    if pawl_lock::permit::base_key(key.as_str()).is_some() {
+        return Vec::new();
+    }
+
     // A long key has room only for the suffixes of fewer permits, or for none.
     let mut counts = (2..=PermitCount::MAX)
         .rev()
@@ -127,7 +131,7 @@ pub(crate) fn who_has_permits(
             plain_text(&gate["owner"]),
             describe_waiters(gate)
         ),
-        Some(_) => "nobody waits".into(),
+        Some(_) => format!("nobody waits with -j {}", permits.len()),
     });
 
     options.print(

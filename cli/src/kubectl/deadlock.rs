@@ -48,7 +48,8 @@ pub(super) fn find_cycles(keys: &[KeyReport]) -> Vec<Vec<BlockedOwner>> {
 fn build_graph(keys: &[KeyReport]) -> WaitForGraph<'_> {
     let mut graph = WaitForGraph::new();
     for key in keys {
-        let waiters = key.waiters.iter();
+        // A caller that takes any permit does not depend on the holder of a particular one.
+        let waiters = key.waiters.iter().filter(|it| !it.waiter.for_permit);
         for waiting in waiters.filter(|it| it.waiter.waited_ms > MIN_WAIT_MS) {
             let from = owner_id(&waiting.pod, &waiting.waiter.owner);
             let holders = key

@@ -100,6 +100,9 @@ pub(super) struct Waiter {
     pub(super) owner: String,
     pub(super) mode: String,
     pub(super) waited_ms: u64,
+    /// Whether the caller takes any of several permits.
+    #[serde(default)]
+    pub(super) for_permit: bool,
 }
 
 /// The reports of keys by their namespace, policy and key.

@@ -164,6 +164,9 @@ fn put_overview(json: &mut JsonWriter, view: &PolicyView) {
         json.put("owner", waiter.owner.as_str());
         json.put("mode", waiter.mode.as_str());
         json.put("waitedMs", millis(waiter.waited));
+        if waiter.is_for_permit {
+            json.put("forPermit", true);
+        }
     });
     json.put("waiters", view.waiter_count);
 }

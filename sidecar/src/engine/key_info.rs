@@ -126,6 +126,8 @@ pub struct WaiterSummary {
     pub mode: LockMode,
     /// The time since the request.
     pub waited: Duration,
+    /// Whether any permit of a semaphore would do, so that the caller does not depend on this key.
+    pub is_for_permit: bool,
 }
 
 /// A key that this sidecar holds or waits for.

@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use pawl_lock::{Instant, Key, lease::LeaseState, permit};
+use pawl_lock::{Instant, Key, lease::LeaseKind, lease::LeaseState, permit};
 
 use crate::engine::{
     Engine, KeySummary, LeaseId, LeaseSummary, MAX_LISTED, Policy, PolicyView, SignOfLife, SlotId,
@@ -59,6 +59,7 @@ impl Engine {
                 owner: waiter.owner.clone(),
                 mode: waiter.mode,
                 waited: now.saturating_since(waiter.started_at),
+                is_for_permit: waiter.kind != LeaseKind::Lock,
             })
         });
         view.waiters.extend(waiters);
