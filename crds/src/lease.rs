@@ -49,8 +49,8 @@ pub struct LeaseSpec {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub min_hold: Option<ApiDuration>,
     /// Delay before a key is granted again after its holder was lost, so that the lost holder's
-    /// in-flight writes can arrive first. It does not apply after a release. 0s to 10m. Default 0s
-    /// (no delay).
+    /// in-flight writes can arrive first. It also applies after a stream has closed without a
+    /// release, and after a release with `gaveUp`. 0s to 10m. Default 0s (no delay).
     pub lock_delay: ApiDuration,
     /// How long a sidecar keeps holding an idle key at the backend after the key's last lease has
     /// ended, so that the next lease needs no round trip. A sidecar retains a key only if it has

@@ -144,6 +144,9 @@ impl RoundPlan {
             max_faults,
         );
 
+        // Unused permits are looked for only until a fault has left something behind.
+        plan.faults.sort_by_key(|fault| *fault != Fault::Overload);
+
         // This fault takes longer than all others together, so only every fourth round has it.
         if seed.is_multiple_of(4) {
             plan.faults.insert(plan.faults.len() / 2, Fault::GoIdle);

@@ -81,10 +81,11 @@ impl RestoreMethod {
                     "ALTER DATABASE postgres ALLOW_CONNECTIONS true",
                 ]);
             }
-            Self::WithoutUnloggedData => "--no-unlogged-table-data",
-            _ => "--no-comments",
+            Self::WithoutUnloggedData => ["-Fc", "--no-unlogged-table-data"],
+            Self::DataOnly => ["-Fp", "--data-only"],
+            _ => ["-Fc", "--no-comments"],
         };
-        server.run_client("pg_dump", "postgres", &["-Fc", "-f", file, options]);
+        server.run_client("pg_dump", "postgres", &[["-f", file], options].concat());
     }
 
     fn restore(self, server: &PostgresServer, file: &str) {
@@ -101,12 +102,12 @@ impl RestoreMethod {
             Self::Clean | Self::WithoutUnloggedData => {
                 pg_restore("postgres", &["--clean", "--if-exists"]);
             }
+            // In one transaction, because a sidecar that finds the tables empty adds rows.
             Self::DataOnly => {
-                server.sql(
-                    "TRUNCATE pawl.schema_version, pawl.locks, pawl.sharers, pawl.waiters, pawl.abandoned, \
-                     pawl.heartbeats, pawl.epochs, pawl.canaries",
-                );
-                pg_restore("postgres", &["--data-only"]);
+                let truncate = "TRUNCATE pawl.schema_version, pawl.locks, pawl.sharers, pawl.waiters, \
+                                pawl.abandoned, pawl.heartbeats, pawl.epochs, pawl.canaries";
+                let options = ["-q1", "-vON_ERROR_STOP=1", "-c", truncate, "-f", file];
+                server.run_client("psql", "postgres", &options);
             }
             Self::NewDatabase => {
                 psql(&["CREATE DATABASE saved"]);
