@@ -11,7 +11,7 @@ use rustix::process::{Signal, kill_process};
 
 use super::servers::{start_etcd, start_redis};
 
-/// A fixture whose sidecar runs with a wall clock that is `ahead_minutes` fast.
+/// A fixture whose jobs run with a wall clock that is `ahead_minutes` fast.
 struct SkewedReplica {
     fixture: CliFixture,
     ahead_minutes: usize,
@@ -19,10 +19,11 @@ struct SkewedReplica {
 }
 
 impl SkewedReplica {
-    fn new(backend: &str, ahead_minutes: usize) -> Self {
+    /// Starts the sidecar, with a clock that is `sidecar_ahead_seconds` fast.
+    fn new(backend: &str, ahead_minutes: usize, sidecar_ahead_seconds: usize) -> Self {
         let fixture = CliFixture::new(backend);
         let faketime = fixture.start_sidecar_via(
-            faketime_command(&fixture, &format!("+{ahead_minutes}m")),
+            faketime_command(&fixture, &format!("+{sidecar_ahead_seconds}")),
             &[],
         );
         let replica = Self {
@@ -136,9 +137,9 @@ fn a_time_zone_that_cannot_be_loaded_exits_with_64() {
 }
 
 /// Runs a job every minute on three replicas whose clocks differ, and asserts that it runs once for
-/// each minute that any of their clocks showed.
-fn assert_each_occurrence_runs_once(backend: &str) {
-    let replicas = [0, 2, 4].map(|ahead| SkewedReplica::new(backend, ahead));
+/// each minute that any of their clocks showed. The clocks of their sidecars are `skew_seconds` apart.
+fn assert_each_occurrence_runs_once(backend: &str, skew_seconds: usize) {
+    let replicas = [0, 1, 2].map(|n| SkewedReplica::new(backend, 2 * n, skew_seconds * n));
     let log_fixture = &replicas[0].fixture;
     let line = format!(
         "echo $PAWL_OCCURRENCE >> {}",
@@ -165,13 +166,14 @@ fn assert_each_occurrence_runs_once(backend: &str) {
 #[test]
 fn three_replicas_whose_clocks_differ_run_each_occurrence_once_on_redis() {
     let (_redis, backend) = start_redis();
-    assert_each_occurrence_runs_once(&backend);
+    assert_each_occurrence_runs_once(&backend, 120);
 }
 
 #[test]
 fn three_replicas_whose_clocks_differ_run_each_occurrence_once_on_etcd() {
     let (_etcd, backend) = start_etcd();
-    assert_each_occurrence_runs_once(&backend);
+    // A sidecar whose clock is more than a minute from the server's refuses `once`.
+    assert_each_occurrence_runs_once(&backend, 25);
 }
 
 /// Runs `pawl run ARGS` next to a sidecar that only lives for this run, as in the pod of a
@@ -212,7 +214,7 @@ fn a_try_lock_on_a_new_sidecar_respects_a_live_holder_and_takes_over_from_a_dead
 fn a_wrong_clock_does_not_make_a_live_holder_seem_dead() {
     let (_etcd, backend) = start_etcd();
     let fixture = CliFixture::new(&backend);
-    let skewed = SkewedReplica::new(&backend, 2);
+    let skewed = SkewedReplica::new(&backend, 2, 120);
     let _sidecar = fixture.start_sidecar(&[]);
     let (mut holder, _) = fixture.start_holder("--ttl 2s k", "");
 

@@ -77,7 +77,8 @@ fn the_proc_of_another_pid_namespace_is_refused() {
 #[test]
 fn a_process_that_keeps_forking_and_exiting_is_killed_by_the_deadline() {
     let (fixture, _sidecar) = CliFixture::with_sidecar();
-    let script = "import os, time\n\
+    let script = "import os, signal, time\n\
+        signal.signal(signal.SIGTERM, signal.SIG_IGN)\n\
         end = time.monotonic() + 8\n\
         while time.monotonic() < end:\n    \
             os.fork() and os._exit(0)\n    \
@@ -87,7 +88,7 @@ fn a_process_that_keeps_forking_and_exiting_is_killed_by_the_deadline() {
 
     let exit_max_hold = 124;
     fixture
-        .run("--max-hold 2s k", "exec python3 hop.py")
+        .run("--max-hold 2s --kill-after 100ms k", "exec python3 hop.py")
         .assert_exit(exit_max_hold);
 
     assert!(!fixture.path("survived").exists());
