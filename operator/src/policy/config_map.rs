@@ -21,11 +21,11 @@ const MAX_ENTRIES: usize = 3;
 /// The finalizers that a deletion can add, and that the garbage collector removes.
 const DELETION_FINALIZERS: [&str; 2] = ["orphan", "foregroundDeletion"];
 
-/// A ConfigMap with only its identity, its data, its owners and the operator's labels. One that has
-/// another name than the operator's own, or is larger, has no data and no owners.
+/// A ConfigMap with only its identity, its data, its owners and the operator's labels.
 ///
-/// The operator never makes a ConfigMap that is immutable, or has binary data or a finalizer. Such a
-/// ConfigMap loses its labels here, and so counts as somebody else's.
+/// The operator never makes a ConfigMap that has another name, is larger than [`MAX_BYTES`], is
+/// immutable, or has binary data or a finalizer. Such a ConfigMap keeps only its identity, and so
+/// counts as somebody else's.
 #[derive(Clone, Deserialize)]
 #[serde(from = "ConfigMapFields")]
 pub(super) struct ObservedConfigMap(pub(super) ConfigMap);
@@ -57,27 +57,26 @@ impl From<ConfigMapFields> for ObservedConfigMap {
             ..ConfigMap::default()
         };
 
+        let is_small = || {
+            let content = serde_json::to_vec(&(&fields.data, &owners));
+            fields.data.as_ref().map_or(0, BTreeMap::len) <= MAX_ENTRIES
+                && content.is_ok_and(|json| json.len() <= MAX_BYTES)
+        };
         let can_be_deleted = finalizers
             .iter()
             .all(|finalizer| DELETION_FINALIZERS.contains(&finalizer.as_str()));
-        if can_be_deleted && fields.binary_data.is_none() && fields.immutable != Some(true) {
+        let can_be_replaced = fields.binary_data.is_none() && fields.immutable != Some(true);
+
+        // Check the name here too, because a whole page of a list is in memory before the cache can
+        // drop any of its items.
+        if has_reserved_name(&map) && can_be_deleted && can_be_replaced && is_small() {
             let labels = [(labels::MANAGED_BY, managed_by), (labels::POLICY, policy)];
             let labels = labels
                 .into_iter()
                 .filter_map(|(name, value)| Some((name.to_owned(), value?)));
             map.metadata.labels = Some(labels.collect());
-        }
-
-        // A whole page of a list is in memory before the cache can drop any of its items.
-        if !has_reserved_name(&map) {
-            return Self(map);
-        }
-
-        let entries = fields.data.as_ref().map_or(0, BTreeMap::len);
-        let content = serde_json::to_vec(&(&fields.data, &owners));
-        if entries <= MAX_ENTRIES && content.is_ok_and(|json| json.len() <= MAX_BYTES) {
-            map.data = fields.data;
             map.metadata.owner_references = owners;
+            map.data = fields.data;
         }
         Self(map)
     }

@@ -117,14 +117,16 @@ impl ClusterLookup {
 
         let name = render::config_map_name(policy.name());
         let read = self.read::<ConfigMap, _>(&self.other_reads, Some(policy.namespace()), &name);
-        match read.await? {
-            Some(ObservedConfigMap(map))
-                if !render::is_up_to_date(&map, &render::config_map(policy)) =>
-            {
-                Err(UnusablePolicy::Conflict)
-            }
-            _ => Ok(()),
+        let Some(ObservedConfigMap(map)) = read.await? else {
+            return Ok(());
+        };
+
+        // The leader creates a ConfigMap empty, and then fills it.
+        let is_new = render::is_managed(&map) && map.data.is_none();
+        if is_new || render::is_up_to_date(&map, &render::config_map(policy)) {
+            return Ok(());
         }
+        Err(UnusablePolicy::Conflict)
     }
 
     /// Returns the annotations of a namespace that matter to the webhook.
@@ -214,13 +216,16 @@ mod tests {
             let path = "/api/v1/namespaces/shop/configmaps/pawl-policy-jobs";
             let read = lookup.read::<ObservedPolicy, _>(&lookup.policy_reads, Some("shop"), "jobs");
             let rendered = json!(render::config_map(&read.await.unwrap().unwrap()));
-            api.put(path, rendered.clone());
-            assert!(lookup.policy("shop", "jobs").await.is_ok());
+            for map in [json!({"metadata": rendered["metadata"]}), rendered.clone()] {
+                api.put(path, map);
+                assert!(lookup.policy("shop", "jobs").await.is_ok());
+            }
 
             for change in [
                 json!({"metadata": {"labels": null}}),
                 json!({"metadata": {"finalizers": ["example.com/keep"]}}),
                 json!({"data": {"jobs.yaml": "forged"}}),
+                json!({"data": {"jobs.yaml": "x".repeat(1 << 20)}}),
                 json!({"immutable": true}),
                 json!({"binaryData": {"other.yaml": ""}}),
             ] {
