@@ -64,7 +64,7 @@ fn occurrences_of_one_job_exclude_each_other_and_each_runs_once() {
 
 #[test]
 fn who_shows_the_last_success_until_it_is_forgotten() {
-    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    let (fixture, sidecar) = CliFixture::with_sidecar();
     fixture.run("--once-for v0 k", "true").assert_exit(0);
     fixture
         .run("--once-for v1 --owner ann k", "true")
@@ -81,6 +81,7 @@ fn who_shows_the_last_success_until_it_is_forgotten() {
     wait_until("it waits", || fixture.key_state()["waiters"] == 1);
     fixture.touch("go");
     forget.assert_exit_with(0, "forgot 2 occurrences of k");
+    sidecar.wait_for_output("forgot the runs of a key");
 
     assert!(!fixture.pawl("who k").assert_exit(0).contains("success"));
     fixture

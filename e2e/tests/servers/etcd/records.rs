@@ -126,6 +126,18 @@ async fn records_are_json_and_unknown_fields_are_preserved() {
     }
 }
 
+#[tokio::test]
+async fn the_largest_stored_token_does_not_overflow() {
+    let server = EtcdServer::start();
+    let mut record = json!(pawl_lock::record::LockRecord::default());
+    record["token"] = u64::MAX.into();
+    put_record(&server, record.to_string().as_bytes()).await;
+
+    let sidecar = spawn_backend_at(server.url());
+    let error = sidecar.expect_error(&attempt_with_ttl_secs(60)).await;
+    assert!(error.to_string().contains("tokens are used up"), "{error}");
+}
+
 /// When the record of a held key is deleted, the holder notices within one ttl, even if its watch
 /// reports nothing.
 #[tokio::test]
