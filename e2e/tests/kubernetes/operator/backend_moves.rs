@@ -154,9 +154,10 @@ async fn late_writes_of_a_former_leader_do_not_bring_the_old_server_back() {
     wait_until("moved", async || data(CONFIG_MAP).await.contains(":2/")).await;
 
     // The withheld writes arrive now, and both conflict.
+    let as_operator = harness.operator_client();
     for request in proxy.withheld_writes() {
         let request_line = format!("{} {}", request.method(), request.uri());
-        let result = harness.client.request_text(request).await;
+        let result = as_operator.request_text(request).await;
         let is_conflict = matches!(&result, Err(kube::Error::Api(status)) if status.code == 409);
         assert!(is_conflict, "{request_line}: {result:?}");
     }
@@ -169,7 +170,7 @@ async fn late_writes_of_a_former_leader_do_not_bring_the_old_server_back() {
     maps.delete(CONFIG_MAP, &delete_params).await.unwrap();
     let mut accepted = 0;
     for request in proxy.withheld_writes() {
-        accepted += u32::from(harness.client.request_text(request).await.is_ok());
+        accepted += u32::from(as_operator.request_text(request).await.is_ok());
     }
     assert_eq!((accepted, data(CONFIG_MAP).await.as_str()), (1, "null"));
 }

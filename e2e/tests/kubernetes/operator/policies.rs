@@ -249,10 +249,11 @@ async fn a_foreign_config_map_is_reported_and_left_unchanged() {
         .await;
 
     // The operator reverts an edit of its own ConfigMap.
-    let edit = json!({"data": {"orders.yaml": "nonsense"}});
     let own_name = "pawl-policy-orders";
+    let mut edited = maps.get(own_name).await.unwrap();
+    edited.data = Some([("orders.yaml".into(), "nonsense".into())].into());
     as_operator
-        .patch(own_name, &PatchParams::default(), &Patch::Merge(edit))
+        .replace(own_name, &PostParams::default(), &edited)
         .await
         .unwrap();
 
