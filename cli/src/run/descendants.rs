@@ -199,7 +199,7 @@ impl Descendants {
         let scan = self
             .tracker
             .for_each(&self.spared, Some(timeout_at), |process| {
-                pids.push(process.pid)
+                pids.push(process.pid);
             });
         scan.is_ok() && !pids.is_empty() && pids.iter().all(|pid| self.is_helper_daemon(*pid))
     }

@@ -65,6 +65,7 @@ pub(super) enum GuardOrder {
 
 /// What the guard knows. Its first status tells the wrapper that the command is ready to start.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent")]
 pub(super) struct GuardStatus {
     pub(super) lease: HeldLease,
     /// Why the lock is considered lost. Once this is set, the work is being ended.

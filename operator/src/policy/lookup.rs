@@ -38,6 +38,9 @@ const MAX_CONCURRENT_READS: usize = 8;
 /// How long a namespace's annotations are cached, so that they are not read again for every pod.
 const NAMESPACE_CACHE_TTL: Duration = Duration::from_mins(1);
 
+/// The uid and the generation of a policy.
+type PolicyVersion = (Option<String>, i64);
+
 /// Looks up policies in the watch caches, and falls back to the API server for those that a watch
 /// has not delivered yet. Also reads and caches the annotations of namespaces.
 pub struct ClusterLookup {
@@ -46,9 +49,9 @@ pub struct ClusterLookup {
     clock: Clock,
     /// The cached annotations of each namespace, with the time at which they were read.
     namespace_cache: Mutex<HashMap<String, (Instant, Annotations)>>,
-    /// The policies that reviews are using, by uid and generation. Reviews share them, because each
-    /// keeps its policies while it waits for the API server.
-    parsed_policies: Mutex<HashMap<(Option<String>, i64), Weak<LockPolicy>>>,
+    /// The policies that reviews are using. They share them, because each review keeps
+    /// its policies while it waits for the API server.
+    parsed_policies: Mutex<HashMap<PolicyVersion, Weak<LockPolicy>>>,
     /// Limits the reads of policies, which any client can cause by making up names.
     policy_reads: Semaphore,
     /// Limits the reads that follow once a policy was found.
