@@ -15,7 +15,6 @@ SHORT_PASS = {
     "acquire.a_try_and_a_bounded_wait",
     "acquire.a_cancelled_waiter_leaves_the_queue[lock]",
     "release.the_stream_ends_after_the_response_to_the_delete[undisturbed]",
-    "release.every_orderly_end_sends_the_delete[lead,cancelled]",
     "release.a_killed_holder_frees_its_key_within_a_second",
     "deadline.the_signal_comes_a_margin_before_the_deadline[tenth_of_ttl]",
     "deadline.a_lease_outlives_its_ttl",
@@ -25,7 +24,6 @@ SHORT_PASS = {
     "loss.a_backend_that_forgets_the_lock_ends_the_lease",
     "lead.the_next_term_begins_after_the_work_has_ended[returns]",
     "once.each_occurrence_runs_once",
-    "once.a_cancelled_run_is_not_done_even_if_its_work_returns",
     "once.a_lost_run_is_not_done_and_keeps_the_error_of_its_work[returns]",
     "permits.eight_callers_share_three_permits",
 }
