@@ -48,7 +48,7 @@ class OneRequestPerKey:
             return
 
         # `async with lease` would cancel the request on a loss. That does not stop a handler that
-        # runs on a thread, so the lock would be released while the handler still works.
+        # runs on a thread, and the key would be freed at the deadline even if it still worked.
         try:
             scope.setdefault("state", {})["lease"] = lease
             await self.app(scope, receive, send)

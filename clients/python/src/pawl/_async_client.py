@@ -45,7 +45,8 @@ class AsyncLease(BaseLease):
         """Calls a function as `asyncio.to_thread` does, but never ends before the function does.
 
         A cancellation ends the lease with the reason `cancelled`, and takes effect only when the
-        function has returned. The function must therefore look at `check` or `lost`.
+        function has returned. The function must therefore look at `check` or `lost`. If the block
+        catches the cancellation, it keeps the key, and a later loss still cancels it.
         """
         context = contextvars.copy_context()
         thread = asyncio.get_running_loop().run_in_executor(

@@ -10,7 +10,7 @@ from typing import Any
 from ._base import warn_unreachable
 from ._driver import BlockingDriver
 from ._io import AsyncIo
-from ._lease import CANCELLED, LeaseState
+from ._lease import LeaseState
 
 
 class Block:
@@ -109,10 +109,13 @@ class AsyncDriver:
 
     def _signal_end(self) -> None:
         self.has_ended.set()
+        if not self.block or self._release_task:
+            return
 
-        # A lease is lost with the reason `cancelled` because its task is cancelled already.
-        lost = self._state.loss()
-        if self.block and not self._release_task and lost and lost.reason != CANCELLED.reason:
+        if self._state.is_protected():
+            # The task is cancelled already, but it may catch that and go on, as after a timeout.
+            self._state.subscribe_to_lapse(self._schedule_end)
+        elif self._state.loss():
             self.block.cancel()
 
     async def _send_release(self, done: bool) -> None:

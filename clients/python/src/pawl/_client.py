@@ -13,11 +13,11 @@ from typing import ParamSpec, Self, TypeVar, Unpack
 
 from . import _reentry
 from ._base import BaseClient, BaseLease, KeySource, OnceResult, refuse_deferred_work, resolve_key
-from ._driver import BlockingDriver
+from ._driver import BlockingDriver, is_called_by_with_statement
 from ._errors import AlreadyDone, Held, Invalid, Lost
 from ._io import BlockingIo, run_blocking
 from ._request import AcquireRequest, Duration, LeaseOptions, build_request, to_seconds
-from ._sync import Latch
+from ._sync import Latch, start_soon
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -54,9 +54,9 @@ class Lease(BaseLease):
 
         def start_callback() -> None:
             if lost := state.loss():
-                threading.Thread(
-                    target=callback, args=[lost], name="pawl-lost", daemon=True
-                ).start()
+                start_soon(
+                    threading.Thread(target=callback, args=[lost], name="pawl-lost", daemon=True)
+                )
 
         state.subscribe(start_callback)
 
@@ -76,7 +76,8 @@ class Lease(BaseLease):
 
     def __enter__(self) -> Self:
         try:
-            self._driver.is_scoped = True
+            if is_called_by_with_statement():
+                self._driver.is_scoped = True
             self.check()
         except BaseException:
             self._driver.release()

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import dis
+import sys
 import threading
 import weakref
 
@@ -10,7 +12,7 @@ from ._clock import now, time_until
 from ._errors import PawlError
 from ._io import BlockingIo, block_on, run_blocking
 from ._lease import LeaseState
-from ._sync import Mutex
+from ._sync import Mutex, start_soon
 from ._watcher import Watch
 
 
@@ -20,7 +22,7 @@ class BlockingDriver:
     def __init__(self, state: LeaseState) -> None:
         self.state = state
         self.is_scoped = False
-        """Whether a block has the lease, so that the work has ended if nothing refers to it."""
+        """Whether a `with` statement has the lease, which it refers to until the work has ended."""
 
         self._watch = Watch(state)
         self._release_mutex = Mutex()
@@ -57,7 +59,8 @@ class BlockingDriver:
             self.state.begin_release()
         elif self.state.is_reentered():
             self.state.begin_release()
-            self._release_in_background()
+            # The handler may end the process, which waits only for a thread that has started.
+            self._new_release_thread().start()
         else:
             # A concurrent call waits for the first one, whose response may report a loss.
             self._release_mutex.run(lambda: self._send_release(done))
@@ -67,7 +70,8 @@ class BlockingDriver:
             # A signal handler has raised before the first line of `__exit__`.
             self._release_in_background()
         else:
-            warn_unreachable(self.state)
+            # A handler of the log may block.
+            start_soon(threading.Thread(target=warn_unreachable, args=[self.state], daemon=True))
             self._watch.on_sweep = self._close_if_finished
 
     def _close_if_finished(self) -> None:
@@ -76,8 +80,11 @@ class BlockingDriver:
             self.state.close()
 
     def _release_in_background(self) -> None:
-        threading.Thread(target=self.release, name="pawl-release", daemon=False).start()
+        start_soon(self._new_release_thread())
         self._watch.on_sweep = lambda: None
+
+    def _new_release_thread(self) -> threading.Thread:
+        return threading.Thread(target=self.release, name="pawl-release", daemon=False)
 
     def _send_release(self, done: bool) -> None:
         state = self.state
@@ -98,3 +105,20 @@ class BlockingDriver:
                 state.close()
                 return
             block_on(state.stream.socket, time_until(give_up_at))
+
+
+def is_called_by_with_statement() -> bool:
+    """Returns whether a `with` statement has called the `__enter__` that calls this function.
+
+    Any other caller, such as an `ExitStack`, may drop the lease while the work goes on. For unknown
+    bytecode the result is false, which is safe: an unreachable lease then keeps its key.
+    """
+    try:
+        frame = sys._getframe(2)
+    except ValueError:
+        return False
+
+    # Since Python 3.14, the statement loads the method and then calls it.
+    code, offset = frame.f_code.co_code, frame.f_lasti
+    current, previous = dis.opname[code[offset]], dis.opname[code[offset - 2]]
+    return current == "BEFORE_WITH" or previous == "LOAD_SPECIAL"

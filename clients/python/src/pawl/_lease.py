@@ -46,7 +46,7 @@ class LeaseState:
         self.cancellation: threading.Event | None = None
         """An event that has the effect of `cancel`."""
         self.deadline_at_loss = grant.deadline
-        """The deadline at the time of the loss, which later renewals do not move."""
+        """The deadline at the time of the lapse, which later renewals do not move."""
         self.is_closed = False
         self._transport = transport
         self._lease_id = grant.lease_id
@@ -58,9 +58,12 @@ class LeaseState:
         self._deadline = grant.deadline
         self._stream_end: Ended | None = None
         self._loss: Ended | None = None
+        # The first loss other than a cancellation, under which the key stays locked.
+        self._lapse: Ended | None = None
         self._is_cancelled = False
         self._is_released = False
         self._listeners: deque[Callable[[], None]] = deque()
+        self._lapse_listeners: deque[Callable[[], None]] = deque()
 
     def poll(self) -> float | None:
         """Reads the pending events and the clock, and reports a loss to the listeners.
@@ -75,6 +78,18 @@ class LeaseState:
         self._notify()
         return timeout
 
+    def try_poll(self, quiet_at: float | None) -> float | None:
+        """Like `poll`, but raises `Busy` if another thread is using the stream.
+
+        If the caller has found the socket empty after the instant `quiet_at`, it is not read.
+        """
+        if self.is_inherited():
+            return None
+
+        timeout = self._mutex.try_run(lambda: self._read_events(quiet_at))
+        self._notify()
+        return timeout
+
     def subscribe(self, listener: Callable[[], None]) -> None:
         """Calls `listener` once, when the lease is lost or released. It must not block."""
         if self.is_inherited():
@@ -83,6 +98,15 @@ class LeaseState:
 
         self._listeners.append(listener)
         self._notify()
+
+    def subscribe_to_lapse(self, listener: Callable[[], None]) -> None:
+        """Like `subscribe`, but calls `listener` only when `is_protected` is false."""
+        self._lapse_listeners.append(listener)
+        self._notify()
+
+    def is_protected(self) -> bool:
+        """Returns whether the key is known to be locked, as it is after a mere cancellation."""
+        return not (self._lapse or self._is_released or self.is_inherited())
 
     def loss(self) -> Lost | None:
         """Returns the loss that is known so far. A release of a valid lease is not a loss."""
@@ -154,7 +178,7 @@ class LeaseState:
         try:
             if done and not self._loss:
                 await self._mark(io)
-            elif self._loss is DEADLINE:
+            elif self._lapse is DEADLINE:
                 give_up_at = now() + GIVE_UP_TIMEOUT
                 await self._transport.release(io, self._lease_id, ReleaseKind.GIVE_UP, give_up_at)
             else:
@@ -208,7 +232,11 @@ class LeaseState:
         else:
             self.poll()
 
-    def _read_events(self) -> float | None:
+    def _read_events(self, quiet_at: float | None = None) -> float | None:
+        if quiet_at is not None and not self.stream.has_unread_events:
+            self._detect_loss(quiet_at)
+            return self._next_timeout()
+
         # Read the clock first. A pause then cannot hide a renewal that arrived in time.
         polled_at = now()
         while event := self.stream.next_event():
@@ -218,36 +246,38 @@ class LeaseState:
                 self._stream_end = self._stream_end or event
 
         self._detect_loss(polled_at)
+        return self._next_timeout()
+
+    def _next_timeout(self) -> float | None:
         if self.stream.is_finished:
             return None
 
-        timeout = IDLE_TIMEOUT if self._has_ended() else self.time_until_signal()
+        timeout = IDLE_TIMEOUT if self._lapse or self._is_released else self.time_until_signal()
         if self.cancellation:
             timeout = min(timeout, CANCEL_INTERVAL)
         return poll_timeout(self.stream, timeout)
 
     def _detect_loss(self, instant: float) -> None:
-        if self._has_ended():
+        if self._lapse or self._is_released:
             return
 
         self.deadline_at_loss = self._deadline
         if self._stream_end or instant >= self._deadline - self._margin:
-            self._loss = self._stream_end or DEADLINE
+            # In this order, a signal handler that raises in between cannot hide the loss.
+            lapse = self._stream_end or DEADLINE
+            self._loss = self._loss or lapse
+            self._lapse = lapse
         elif self._is_cancelled or (self.cancellation and self.cancellation.is_set()):
-            self._loss = CANCELLED
+            self._loss = self._loss or CANCELLED
 
     def _notify(self) -> None:
         # After a re-entry, the next poll calls the listeners.
-        if not (self._listeners and self._has_ended()) or self.is_reentered():
+        if not self._has_ended() or self.is_reentered():
             return
 
-        # Several threads may get here, but each listener is taken by only one.
-        while self._listeners:
-            try:
-                listener = self._listeners.popleft()
-            except IndexError:
-                return
-            listener()
+        _call_each(self._listeners)
+        if self._lapse_listeners and not self.is_protected():
+            _call_each(self._lapse_listeners)
 
     def _has_ended(self) -> bool:
         return self._loss is not None or self._is_released
@@ -255,6 +285,16 @@ class LeaseState:
     def _error(self, end: Ended) -> Lost:
         message = f"the lock on {', '.join(self.keys)} is lost ({end.reason}): {end.detail}"
         return Lost(message, end.reason, self.keys)
+
+
+def _call_each(listeners: deque[Callable[[], None]]) -> None:
+    """Several threads may get here, but each listener is taken by only one."""
+    while listeners:
+        try:
+            listener = listeners.popleft()
+        except IndexError:
+            return
+        listener()
 
 
 def is_margin_valid(request: AcquireRequest, grant: Granted) -> bool:

@@ -6,11 +6,16 @@ that the interrupted code holds, and a re-entrant lock would show it a half-fini
 
 from __future__ import annotations
 
+import _thread
 import threading
 from collections.abc import Callable
 from typing import TypeVar
 
 T = TypeVar("T")
+
+
+class Busy(Exception):
+    """Another thread has the mutex, and the caller cannot wait."""
 
 
 class Mutex:
@@ -38,6 +43,15 @@ class Mutex:
         finally:
             self._threads.discard(thread)
 
+    def try_run(self, action: Callable[[], T]) -> T:
+        """Like `run`, but raises `Busy` instead of waiting. It is not for the main thread."""
+        if not self._lock.acquire(blocking=False):
+            raise Busy
+        try:
+            return action()
+        finally:
+            self._lock.release()
+
 
 class Latch:
     """An event that is set once. Unlike `threading.Event.set`, setting it takes no lock."""
@@ -55,3 +69,11 @@ class Latch:
         if is_set:
             self._gate.release()
         return is_set
+
+
+def start_soon(thread: threading.Thread) -> None:
+    """Starts a thread without waiting for it, and without giving up the GIL.
+
+    `Thread.start` waits until the thread runs, which takes 15 ms if another thread computes.
+    """
+    _thread.start_new_thread(thread.start, ())

@@ -1,11 +1,15 @@
 """The one thread of a process that reads the streams of blocking leases.
 
-It finds new leases at its next sweep, so a short lease neither starts nor wakes a thread. A lease
-can do without it meanwhile, because `check` reads the stream itself.
+It finds new leases at its next sweep, so a lease wakes it only if the last sweep found none. A
+lease can do without it meanwhile, because `check` reads the stream itself.
+
+It must never wait for another thread, because that would delay the signals of all leases. That
+includes the GIL: if another thread computes, each system call can cost 5 ms.
 """
 
 from __future__ import annotations
 
+import functools
 import math
 import os
 import queue
@@ -16,9 +20,12 @@ from collections.abc import Callable
 from ._acquire import logger
 from ._clock import now, time_until
 from ._lease import LeaseState
+from ._sync import Busy, Mutex
 
 # The longest time for which the stream of a new lease is not watched.
 SWEEP_INTERVAL = 0.04
+# When a lease is polled again that another thread was using.
+BUSY_RETRY_DELAY = 0.005
 
 
 class Watch:
@@ -31,8 +38,8 @@ class Watch:
 
         self._state = state
         self._watcher: _Watcher | None = None
-        # Once `stop` has had this lock, the watcher does not touch the socket again.
-        self._lock = threading.Lock()
+        # Once `stop` has had this mutex, the watcher does not touch the socket again.
+        self._mutex = Mutex()
         self._is_stopped = False
         self._descriptor: int | None = None
 
@@ -48,22 +55,37 @@ class Watch:
 
     def stop(self) -> None:
         """Ends the watch, which must happen before the stream is closed. It may be repeated."""
-        with self._lock:
-            self._is_stopped = True
-            self._unregister()
+        self._is_stopped = True
+        self._mutex.run(self._unregister)
 
         if self._watcher:
             self._watcher.watches.discard(self)
 
-    def poll(self) -> None:
-        with self._lock:
-            timeout = None if self._is_stopped else self._state.poll()
-            if timeout is None:
-                self.due_at = math.inf
-                self._unregister()
-            else:
-                self.due_at = now() + timeout
-                self._register()
+    @property
+    def is_registered(self) -> bool:
+        return self._descriptor is not None
+
+    def poll(self, quiet_at: float | None = None) -> None:
+        # A signal handler may block for any time while the code that it interrupted has a mutex.
+        try:
+            self._mutex.try_run(lambda: self._poll(quiet_at))
+        except Busy:
+            self.due_at = now() + BUSY_RETRY_DELAY
+
+    def _poll(self, quiet_at: float | None) -> None:
+        try:
+            timeout = None if self._is_stopped else self._state.try_poll(quiet_at)
+        except Busy:
+            # The socket may stay readable until the other thread goes on.
+            self._unregister()
+            raise
+
+        if timeout is None:
+            self.due_at = math.inf
+            self._unregister()
+        else:
+            self.due_at = now() + timeout
+            self._register()
 
     def _register(self) -> None:
         sock = self._state.stream.socket
@@ -119,19 +141,33 @@ class _Watcher:
         self._is_idle = False
 
         started_at = now()
+        watches = self.watches.copy()
+        if due := {watch for watch in watches if watch.due_at <= started_at}:
+            self._poll_due(due, started_at)
+
         next_sweep_at = started_at + SWEEP_INTERVAL
-        for watch in self.watches.copy():
-            if watch.due_at <= started_at:
-                _call(watch.poll)
+        for watch in watches:
             _call(watch.on_sweep)
             next_sweep_at = min(next_sweep_at, watch.due_at)
         return next_sweep_at
+
+    def _poll_due(self, due: set[Watch], started_at: float) -> None:
+        """One system call finds all leases without a renewal, and their signals come first."""
+        readable = {key.data for key, _ in self.selector.select(0)}
+        quiet = {watch for watch in due if watch.is_registered} - readable
+
+        for watch in quiet:
+            _call(functools.partial(watch.poll, quiet_at=started_at))
+        for watch in due - quiet:
+            _call(watch.poll)
 
     def _serve_streams(self, until: float) -> None:
         while True:
             for key, _ in self.selector.select(time_until(until)):
                 _call(key.data.poll)
                 until = min(until, key.data.due_at)
+                if now() >= until:
+                    break
             if now() >= until:
                 return
 

@@ -179,35 +179,6 @@ def test_once_marks_a_plain_function_but_no_work_that_is_deferred(double):
     asyncio.run(main())
 
 
-def test_a_broken_lease_keeps_its_key_for_a_thread_until_the_deadline(sidecar):
-    async def main():
-        async with pawl.AsyncClient(sidecar.url) as locks, locks.lock("k", ttl=2) as lease:
-            body = {"fencingToken": lease.token, "reason": "it hangs"}
-            sidecar.request("POST", "/v1/breaks/test/k", body)
-            await asyncio.to_thread(time.sleep, 0.3)
-
-    with pytest.raises(pawl.Lost, match="broken"):
-        asyncio.run(main())
-
-    # The loop has ended, too.
-    assert not sidecar.acquire("k", wait=0.3)
-    assert sidecar.acquire("k", wait=5)
-
-
-def test_the_release_after_a_loss_is_sent_at_the_deadline(scripted):
-    async def main():
-        server = asyncio.create_task(asyncio.to_thread(scripted.grant, ttl=2))
-        with pytest.raises(pawl.Lost):
-            async with pawl.AsyncClient(scripted.url).lock("k", margin=1):
-                await asyncio.sleep(10)
-        return await server
-
-    stream = asyncio.run(main())
-    scripted.expect_nothing()
-    assert not stream.is_closed()
-    assert scripted.confirm_release(stream).path.endswith("?gaveUp=true")
-
-
 @pytest.mark.parametrize("operation", ["once", "lead"])
 def test_to_thread_keeps_the_key_of_a_cancelled_call_until_the_thread_has_ended(double, operation):
     has_started, is_stopping, may_end = (threading.Event() for _ in range(3))
@@ -237,6 +208,28 @@ def test_to_thread_keeps_the_key_of_a_cancelled_call_until_the_thread_has_ended(
         assert await locks.once("k", lambda lease: lease.to_thread(int), keep=60, wait=0)
 
     asyncio.run(main())
+
+
+async def time_out_in_a_thread(lease):
+    with contextlib.suppress(TimeoutError):
+        async with asyncio.timeout(0):
+            await lease.to_thread(time.sleep, 0.01)
+    assert lease.lost
+
+
+@pytest.mark.parametrize("max_hold", [None, 0.2])
+def test_a_loss_cancels_a_block_that_has_caught_the_cancellation_of_a_thread(double, max_hold):
+    async def main():
+        async with pawl.AsyncClient(double).lock("k", max_hold=max_hold) as lease:
+            await time_out_in_a_thread(lease)
+            await asyncio.sleep(0.01)
+            if not max_hold:
+                double.lose("k")
+            await asyncio.sleep(2)
+            pytest.fail("the block has continued")
+
+    with pytest.raises(pawl.Lost):
+        asyncio.run(main())
 
 
 def test_a_task_group_that_fails_inside_the_work_is_not_taken_for_a_cancellation(double):

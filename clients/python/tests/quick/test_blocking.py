@@ -1,5 +1,6 @@
 """What the conformance suite cannot see of `Client`, because it is specific to Python."""
 
+import contextlib
 import copy
 import multiprocessing
 import queue
@@ -7,7 +8,6 @@ import signal
 import subprocess
 import sys
 import threading
-import time
 from concurrent.futures import Future, ProcessPoolExecutor, ThreadPoolExecutor
 from datetime import date, datetime, timedelta, timezone
 from pathlib import Path
@@ -142,6 +142,26 @@ def test_a_signal_handler_may_release_a_lease_that_is_being_released(double, sig
     assert locks.try_lock("k")
 
 
+@pytest.mark.parametrize("interrupted", ["check", "release"])
+def test_a_signal_handler_that_blocks_delays_no_other_lease(double, signal_inside, interrupted):
+    locks = pawl.Client(double)
+    lease, other = locks.lock("k"), locks.lock("other", max_hold=0.2)
+    signals, seen = threading.Event(), []
+    other.on_lost(lambda _: signals.set())
+
+    inside = {
+        "check": (lease._state, "_detect_loss"),
+        "release": (lease._driver._watch, "_unregister"),
+    }
+    signal_inside(*inside[interrupted], lambda: seen.append(signals.wait(2)))
+    getattr(lease, interrupted)()
+
+    assert seen == [True]
+    lease.release()
+    with pytest.raises(pawl.Lost):
+        other.release()
+
+
 def test_an_interrupt_leaves_the_queue(sidecar):
     def interrupt(*_):
         if sidecar.overview()["waiters"] == 1:
@@ -258,10 +278,15 @@ def test_an_unreachable_lease_is_reported_and_keeps_its_key(double, caplog):
     locks = pawl.Client(double)
     locks.lock("released").release()
     locks.lock("forgotten")
+    locks.lock("entered").__enter__()
+    with contextlib.ExitStack() as stack:
+        stack.enter_context(locks.lock("popped"))
+        stack.pop_all()
 
-    wait_until(lambda: "forgotten is unreachable" in caplog.text, "a warning")
+    for key in ("forgotten", "entered", "popped"):
+        wait_until(lambda key=key: f"{key} is unreachable" in caplog.text, "a warning", 3)
+        assert not locks.try_lock(key)
     assert "released is unreachable" not in caplog.text
-    assert not locks.try_lock("forgotten")
 
 
 def test_a_thread_that_waits_for_its_own_key_is_warned(double, caplog):
@@ -322,21 +347,6 @@ def test_a_short_lock_starts_no_thread(sidecar, monkeypatch):
         for _ in range(20):
             with locks.lock("k") as lease:
                 lease.on_lost(print)
-
-
-def test_the_signal_before_the_deadline_does_not_wait_for_a_sweep(double, monkeypatch):
-    locks = pawl.Client(double)
-    monkeypatch.setattr("pawl._watcher.SWEEP_INTERVAL", 1.5)
-    time.sleep(0.1)
-
-    losses = queue.SimpleQueue()
-    with pytest.raises(pawl.Lost), locks.lock("k", max_hold=0.1) as lease:
-        lease.on_lost(losses.put)
-        assert losses.get(timeout=1)
-
-    # The other tests need the usual interval again.
-    monkeypatch.undo()
-    time.sleep(1.5)
 
 
 def test_reset_forgets_everything(double):
