@@ -8,7 +8,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.Executor;
 import java.util.concurrent.Future;
-import java.util.concurrent.LinkedTransferQueue;
+import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.ScheduledThreadPoolExecutor;
 import java.util.concurrent.ThreadFactory;
 import java.util.concurrent.ThreadPoolExecutor;
@@ -28,16 +28,6 @@ final class Threads {
   static final Executor HANDLERS = newHandlerPool();
 
   private static final ScheduledThreadPoolExecutor TIMER = newTimer();
-
-  /** Refuses a task unless a thread is idle, which makes its pool start another one. */
-  private static final class HandOffQueue extends LinkedTransferQueue<Runnable> {
-    private static final long serialVersionUID = 1L;
-
-    @Override
-    public boolean offer(Runnable task) {
-      return tryTransfer(task);
-    }
-  }
 
   private Threads() {}
 
@@ -93,17 +83,18 @@ final class Threads {
     awaitUninterruptibly(new CompletableFuture<>(), time);
   }
 
-  /** Prefers an idle thread to a new one, and a new one to the queue. */
+  /** All threads are core threads, because a pool starts others only when its queue is full. */
   private static Executor newHandlerPool() {
-    var queue = new HandOffQueue();
-    return new ThreadPoolExecutor(
-        0,
-        MAX_HANDLER_THREADS,
-        HANDLER_IDLE_SECONDS,
-        SECONDS,
-        queue,
-        daemons("pawl-handler"),
-        (task, pool) -> queue.put(task));
+    var pool =
+        new ThreadPoolExecutor(
+            MAX_HANDLER_THREADS,
+            MAX_HANDLER_THREADS,
+            HANDLER_IDLE_SECONDS,
+            SECONDS,
+            new LinkedBlockingQueue<>(),
+            daemons("pawl-handler"));
+    pool.allowCoreThreadTimeOut(true);
+    return pool;
   }
 
   private static ScheduledThreadPoolExecutor newTimer() {
