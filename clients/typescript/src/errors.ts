@@ -77,10 +77,13 @@ export class InvalidError extends PawlError {
   override readonly name = "InvalidError";
   /** The field that the sidecar has refused, with its name in the HTTP API, such as `maxHold`. */
   readonly field: string | undefined;
+  /** The policy's limit, if `field` is a duration that exceeds it. */
+  readonly maxMs: number | undefined;
 
-  constructor(message: string, code: string, field?: string) {
+  constructor(message: string, code: string, field?: string, maxMs?: number) {
     super(message, code);
     this.field = field;
+    this.maxMs = maxMs;
   }
 }
 

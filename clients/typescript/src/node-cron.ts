@@ -21,8 +21,8 @@ const DEFAULT_MAX_HOLD_MS = 3_600_000;
 
 /** A task watches no signal, so its lease has to outlast a short outage of the backend. */
 const DEFAULT_TTL_MS = 60_000;
-/** A refusal does not tell the policy's limit, so the ttl is lowered by this much at a time. */
-const TTL_STEP_MS = 5000;
+/** The ttl follows a short `maxHoldMs` only down to this, because a backend may need that much. */
+const MIN_DEFAULT_TTL_MS = 5000;
 
 /** node-cron's key of a run is the task's name, a colon, and the scheduled time. */
 const RUN_KEY = /^(.+):(\d{4}-\d\d-\d\dT[\d:.]+Z)$/s;
@@ -139,19 +139,23 @@ export class PawlCoordinator {
   /** Calls `once` with the defaults of a run, as far as the policy allows them. */
   async #once(key: string, work: Work<void>, given: OnceOptions): Promise<OnceResult<void>> {
     const maxHoldMs = given.maxHoldMs ?? DEFAULT_MAX_HOLD_MS;
-    const ttlMs = given.ttlMs ?? Math.min(DEFAULT_TTL_MS, Math.max(maxHoldMs, TTL_STEP_MS));
-    const options: OnceOptions = { ...given, maxHoldMs, ttlMs };
+    const ttlMs = given.ttlMs ?? Math.min(DEFAULT_TTL_MS, Math.max(maxHoldMs, MIN_DEFAULT_TTL_MS));
+    const options = { ...given, maxHoldMs, ttlMs };
 
     while (true) {
       try {
         return await this.#client.once(key, work, options);
       } catch (error) {
-        // Without a field, the policy's own value applies.
-        const field = error instanceof InvalidError ? error.field : undefined;
-        if (field === "maxHold" && options.maxHoldMs && given.maxHoldMs === undefined) {
-          options.maxHoldMs = undefined;
-        } else if (field === "ttl" && options.ttlMs && given.ttlMs === undefined) {
-          options.ttlMs = (Math.ceil(options.ttlMs / TTL_STEP_MS) - 1) * TTL_STEP_MS || undefined;
+        if (!(error instanceof InvalidError) || error.maxMs === undefined) {
+          throw error;
+        }
+
+        // A refusal names one field, so each of the two defaults may need a retry.
+        const { field, maxMs } = error;
+        if (field === "maxHold" && given.maxHoldMs === undefined && maxMs < options.maxHoldMs) {
+          options.maxHoldMs = maxMs;
+        } else if (field === "ttl" && given.ttlMs === undefined && maxMs < options.ttlMs) {
+          options.ttlMs = maxMs;
         } else {
           throw error;
         }

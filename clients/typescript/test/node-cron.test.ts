@@ -130,8 +130,9 @@ test("an outage is an error, and not another replica's run", async () => {
 
 for (const [limit, spec, options, ttlMs] of [
   ["nothing", {}, {}, 60_000],
-  ["maxTtl", { lease: { maxTtl: "25s" } }, {}, 25_000],
-  ["a very short maxTtl", { lease: { ttl: "3s", maxTtl: "4s" } }, {}, 3000],
+  ["maxTtl", { lease: { maxTtl: "28s" } }, {}, 28_000],
+  ["a very short maxTtl", { lease: { ttl: "1s", maxTtl: "4s" } }, {}, 4000],
+  ["maxTtl, with a lower maxHold too", { lease: { maxTtl: "28s", maxHold: "5m" } }, {}, 28_000],
   ["maxHoldMs", {}, { maxHoldMs: 20_000 }, 20_000],
   ["ttlMs", {}, { ttlMs: 7000 }, 7000],
 ] as const) {
@@ -149,7 +150,7 @@ for (const [limit, spec, options, ttlMs] of [
 test("a ttl that the user has set is not lowered", async (t) => {
   const client = new Client({ url: (await startSidecar(t)).url });
   const run = new PawlCoordinator(client, { ttlMs: 120_000 }).shouldRun(RUN, 0);
-  await assert.rejects(run, { name: "InvalidError", field: "ttl" });
+  await assert.rejects(run, { name: "InvalidError", field: "ttl", maxMs: 60_000 });
 });
 
 test("a run survives a Redis that is frozen for 12 s", async (t) => {

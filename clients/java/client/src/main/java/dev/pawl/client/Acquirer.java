@@ -16,9 +16,6 @@ final class Acquirer {
   private static final Duration INITIAL_RETRY_DELAY = Duration.ofMillis(50);
   private static final Duration MAX_RETRY_DELAY = Duration.ofSeconds(1);
 
-  /** A refusal does not tell the policy's limit, so a preferred ttl is lowered in these steps. */
-  private static final Duration TTL_STEP = Duration.ofSeconds(5);
-
   private final OwnLeases ownLeases = new OwnLeases();
   private final Transport transport;
   private final Duration retryFor;
@@ -40,18 +37,18 @@ final class Acquirer {
       throws InterruptedException {
     LockOptions options = request.options();
     Duration ttl = options.get(Option.PREFERRED_TTL).orElse(Duration.ZERO);
-
-    while (Durations.isPositive(ttl) && options.get(Option.TTL).isEmpty()) {
-      try {
-        return acquireWithRetries(request.withOptions(options.withTtl(ttl)));
-      } catch (InvalidException error) {
-        if (!error.field().equals(Optional.of("ttl"))) {
-          throw error;
-        }
-      }
-      ttl = TTL_STEP.multipliedBy(ttl.minusNanos(1).dividedBy(TTL_STEP));
+    if (ttl.isZero() || options.get(Option.TTL).isPresent()) {
+      return acquireWithRetries(request);
     }
-    return acquireWithRetries(request);
+
+    try {
+      return acquireWithRetries(request.withOptions(options.withTtl(ttl)));
+    } catch (InvalidException error) {
+      if (!error.field().equals(Optional.of("ttl")) || error.max().isEmpty()) {
+        throw error;
+      }
+      return acquireWithRetries(request.withOptions(options.withTtl(error.max().orElseThrow())));
+    }
   }
 
   private Optional<LeaseState> acquireWithRetries(AcquireRequest original)

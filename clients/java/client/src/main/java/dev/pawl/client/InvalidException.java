@@ -1,5 +1,6 @@
 package dev.pawl.client;
 
+import java.time.Duration;
 import java.util.Optional;
 
 /** An argument or a setting is wrong. Repeating the call does not help. */
@@ -9,18 +10,27 @@ public final class InvalidException extends PawlException {
   /** The field that the sidecar has refused, or null. */
   private final String field;
 
+  /** The policy's limit of that field, or null. */
+  private final Duration max;
+
   InvalidException(String code, String message) {
-    this(code, message, null);
+    this(code, message, null, null);
   }
 
-  InvalidException(String code, String message, String field) {
+  InvalidException(String code, String message, String field, Duration max) {
     super(code, message);
     this.field = field;
+    this.max = max;
   }
 
   /** {@return the field that the sidecar has refused, with its name in the HTTP API} */
   public Optional<String> field() {
     return Optional.ofNullable(field);
+  }
+
+  /** {@return the policy's limit, if {@link #field()} is a duration that exceeds it} */
+  public Optional<Duration> max() {
+    return Optional.ofNullable(max);
   }
 
   static InvalidException field(String message) {

@@ -67,8 +67,7 @@ public final class LockOptions {
    * Sets a ttl that yields to {@link #withTtl} and to the policy's {@code lease.maxTtl}. It is for
    * an adapter that does not know the policy.
    *
-   * @param ttl the first ttl to ask for; after a refusal the next lower multiple of 5 s follows,
-   *     and finally the policy's own
+   * @param ttl the ttl to ask for; if the policy refuses it, the acquire is repeated with its limit
    * @return the new options
    */
   public LockOptions withPreferredTtl(Duration ttl) {

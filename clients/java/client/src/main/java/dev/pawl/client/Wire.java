@@ -123,7 +123,9 @@ final class Wire {
     if (status == 408 || status == 429 || status >= 500) {
       return new UnavailableException(code, detail);
     }
-    return new InvalidException(code, detail, text(problem, "field").orElse(null));
+
+    Duration max = number(problem, "maxMs").map(Duration::ofMillis).orElse(null);
+    return new InvalidException(code, detail, text(problem, "field").orElse(null), max);
   }
 
   static Holder decodeHolder(JsonObject holder) {

@@ -157,7 +157,7 @@ class PawlLockProviderTest extends AbstractExtensibleLockProviderIntegrationTest
 
   /** The columns are maxTtl, lockAtMostFor, the user's ttl and the expected one, in seconds. */
   @ParameterizedTest
-  @CsvSource({"300, 600, , 60", "25, 600, , 25", "60, 20, , 20", "4, 600, , 3", "60, 600, 7, 7"})
+  @CsvSource({"300, 600, , 60", "28, 600, , 28", "60, 20, , 20", "6, 600, , 6", "60, 600, 7, 7"})
   void theTtlIsOneMinuteOrLess(
       int maxTtl, int atMost, Integer ttl, int expected, @TempDir Path directory) throws Exception {
     String spec = "{'backend': {'memory': {}}, 'lease': {'ttl': '3s', 'maxTtl': '%ds'}}";
