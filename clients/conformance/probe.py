@@ -185,6 +185,10 @@ class Probe:
     def count_threads(self):
         return len(os.listdir(f"/proc/{self.process.pid}/task"))
 
+    def count_warnings(self, text):
+        """Counts the warnings in the client's log that contain `text`."""
+        return sum(text in line and "warn" in line.lower() for line in self._stderr_lines())
+
     def require_no_lease_id(self):
         for line in [*self._transcript, *self._stderr_lines()]:
             require(not LEASE_ID.search(line), f"the client revealed a lease id: {line}")

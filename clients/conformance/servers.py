@@ -109,6 +109,11 @@ class Redis(Server):
     def forget_everything(self):
         require_equal(self._command("FLUSHALL"), b"+OK\r\n", "the response to FLUSHALL")
 
+    def limit_memory(self, size):
+        """Makes Redis refuse writes above `size` bytes. 0 removes the limit."""
+        response = self._command(f"CONFIG SET maxmemory {size}")
+        require_equal(response, b"+OK\r\n", "the response to CONFIG SET")
+
     def _command(self, line):
         with socket.socket(socket.AF_UNIX) as connection:
             connection.settimeout(TIMEOUT)

@@ -63,7 +63,7 @@ func (c *Client) attempt(ctx context.Context, r *request) (*Lease, error) {
 		return nil, err
 	}
 
-	stream, grant, err := c.transport.acquire(ctx, r)
+	stream, grant, err := c.transport.acquire(ctx, r, c.log())
 	if err != nil {
 		return nil, err
 	}

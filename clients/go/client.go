@@ -62,7 +62,7 @@ func WithRetryFor(d time.Duration) ClientOption {
 	return func(s *settings) { s.retryFor = optionalDuration{d, true} }
 }
 
-// WithLogger sets the logger for retries and campaigns. The default is [slog.Default].
+// WithLogger sets the logger for outages, retries and campaigns. The default is [slog.Default].
 func WithLogger(logger *slog.Logger) ClientOption {
 	return func(s *settings) { s.logger = logger }
 }

@@ -3,6 +3,7 @@ package pawl
 import (
 	"cmp"
 	"context"
+	"log/slog"
 	"slices"
 	"strconv"
 	"strings"
@@ -136,7 +137,9 @@ func (m *MemorySidecar) Reset() {
 
 func (m *MemorySidecar) closeIdleConnections() {}
 
-func (m *MemorySidecar) acquire(ctx context.Context, r *request) (stream, grant, error) {
+func (m *MemorySidecar) acquire(
+	ctx context.Context, r *request, _ *slog.Logger,
+) (stream, grant, error) {
 	if err := checkRequest(r); err != nil {
 		return nil, grant{}, err
 	}
@@ -290,9 +293,11 @@ func checkPermits(r *request) error {
 			maxPermits, *r.permits)
 	case r.shared || len(r.keys) > 1:
 		return invalid("invalid_field", "Permits needs an exclusive lease of one key")
+	case *r.permits == 1:
+		return nil
 	default:
-		// The last permit has the longest key.
-		return checkKey(permitKey(r.keys[0], *r.permits-1))
+		// The gate, for which the sidecar's waiters queue, has a longer key than any permit.
+		return checkKey(r.keys[0] + "~q" + strconv.Itoa(*r.permits))
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"context"
 	"io"
+	"log/slog"
 	"net/http"
 	"net/url"
 	"sync/atomic"
@@ -46,7 +47,9 @@ type httpStream struct {
 	isFinishing bool
 }
 
-func (t *httpTransport) acquire(ctx context.Context, r *request) (stream, grant, error) {
+func (t *httpTransport) acquire(
+	ctx context.Context, r *request, log *slog.Logger,
+) (stream, grant, error) {
 	s := &httpStream{transport: t}
 	s.ctx, s.disconnect = context.WithCancel(context.Background())
 
@@ -58,7 +61,9 @@ func (t *httpTransport) acquire(ctx context.Context, r *request) (stream, grant,
 	silence := watchSilence(s.awaitDrained, giveUp)
 	defer silence.stop()
 
-	g, err := s.waitForGrant(r, silence)
+	g, err := s.waitForGrant(r, silence, func(detail string) {
+		log.WarnContext(ctx, "still waiting, but calls fail", "keys", r.keys, "error", detail)
+	})
 	isAbandoned := !detach()
 	if err == nil && !isAbandoned {
 		return s, g, nil
@@ -77,7 +82,10 @@ func (t *httpTransport) acquire(ctx context.Context, r *request) (stream, grant,
 	return nil, grant{}, err
 }
 
-func (s *httpStream) waitForGrant(r *request, silence *silenceWatch) (grant, error) {
+// waitForGrant calls onFailing whenever the backend calls for the waiter begin to fail.
+func (s *httpStream) waitForGrant(
+	r *request, silence *silenceWatch, onFailing func(detail string),
+) (grant, error) {
 	path, body := encodeAcquire(r)
 	response, err := s.transport.send(s.ctx, http.MethodPost, path, body, http.StatusOK, s)
 	if err != nil {
@@ -85,6 +93,7 @@ func (s *httpStream) waitForGrant(r *request, silence *silenceWatch) (grant, err
 	}
 	s.body = bufio.NewReaderSize(response.Body, bufferSize)
 
+	isFailing := false
 	for {
 		e, err := readEvent(s.body)
 		if err != nil {
@@ -93,6 +102,13 @@ func (s *httpStream) waitForGrant(r *request, silence *silenceWatch) (grant, err
 		silence.reset()
 
 		switch e.name {
+		case "queued":
+			isFailing = false
+		case "failing":
+			if !isFailing {
+				onFailing(decodeProblem(e.data).Detail)
+			}
+			isFailing = true
 		case "granted":
 			g, leaseID, ok := decodeGrant(e.data)
 			if !ok {
@@ -181,6 +197,24 @@ func (s *httpStream) release(ctx context.Context, kind releaseKind) error {
 		target += "?gaveUp=true"
 	}
 
+	err := s.sendDelete(ctx, target)
+	failure := asKind(err, ErrUnavailable)
+	if failure == nil || failure.Code != "no_sidecar" || kind == releaseMark || ctx.Err() != nil {
+		return err
+	}
+
+	// The sidecar may have closed an idle connection just then, and others with it.
+	s.transport.closeIdleConnections()
+	err = s.sendDelete(ctx, target)
+
+	// The first request may have taken effect.
+	if refusal := asKind(err, ErrLost); refusal != nil && refusal.Reason == endReleased.reason {
+		return nil
+	}
+	return err
+}
+
+func (s *httpStream) sendDelete(ctx context.Context, target string) error {
 	response, err := s.transport.send(ctx, http.MethodDelete, target, nil, http.StatusNoContent, nil)
 	if err != nil {
 		return err

@@ -2,13 +2,14 @@ package pawl
 
 import (
 	"context"
+	"log/slog"
 	"time"
 )
 
 // A transport reaches either the sidecar's HTTP API or the test double.
 type transport interface {
 	// acquire makes one attempt, and waits for its grant. The context has no effect afterwards.
-	acquire(ctx context.Context, r *request) (stream, grant, error)
+	acquire(ctx context.Context, r *request, log *slog.Logger) (stream, grant, error)
 	closeIdleConnections()
 }
 
@@ -19,7 +20,7 @@ type stream interface {
 	// catchUp returns when the events that have already arrived are delivered. It does not wait for
 	// the sidecar.
 	catchUp()
-	// release makes one attempt to release the lease.
+	// release releases the lease. A mark gets one attempt, because the caller retries it.
 	release(ctx context.Context, kind releaseKind) error
 	// close ends the stream, which releases the lease too.
 	close()

@@ -154,6 +154,39 @@ def a_failure_right_after_queued_is_not_retried_forever(scene):
     require_between(len(sidecar.exchanges), 2, 12, "the number of attempts in a second")
 
 
+@scenario()
+def a_waiter_warns_once_of_each_outage_and_keeps_its_place(scene):
+    sidecar = scene.scripted()
+    probe = scene.probe(sidecar)
+    call = probe.start("lock", "k")
+    stream = sidecar.expect("POST")
+
+    for code in ("first_outage", "second_outage"):
+        stream.send("queued", {"position": 1})
+        for _ in range(3):
+            stream.send("failing", problem(503, code))
+        wait_until(lambda code=code: probe.count_warnings(f"scripted {code}"), "a warning")
+
+    stream.send("granted", grant())
+    call.result()
+    sidecar.expect_nothing()
+    require_equal(probe.count_warnings("scripted"), 2, "the number of warnings")
+
+
+@scenario(seconds=3)
+def a_waiter_learns_that_redis_is_full(scene):
+    redis = scene.redis()
+    probe = scene.probe(scene.sidecar(backend=redis.backend))
+    probe.lock("other").release()
+
+    redis.limit_memory(1)
+    call = probe.start("lock", "k")
+    wait_until(lambda: probe.count_warnings("maxmemory"), "a warning with the error of Redis")
+
+    redis.limit_memory(0)
+    call.result()
+
+
 @scenario(seconds=3)
 def unknown_fields_and_events_are_ignored(scene):
     sidecar = scene.scripted()

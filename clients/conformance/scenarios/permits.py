@@ -61,14 +61,14 @@ def bad_input_is_invalid(scene):
         ("k", {"permits": 65}),
         ("k", {"permits": 2, "shared": True}),
         (["a", "b"], {"permits": 2}),
-        ("x" * 252, {"permits": 2}),
-        ("x" * 251, {"permits": 11}),
+        ("x" * 251, {"permits": 2}),
+        ("x" * 250, {"permits": 10}),
     ]:
         probe.start("lock", key, **options).error("Invalid")
 
     probe.lock("x" * 253, permits=1)
-    probe.lock("x" * 251, permits=10)
-    probe.lock("y" * 250, permits=64)
+    probe.lock("x" * 250, permits=9)
+    probe.lock("y" * 249, permits=64)
 
 
 @scenario(double=True, sidecar=False)

@@ -77,6 +77,55 @@ def every_orderly_end_sends_the_delete(scene, case):
         call.error("Invalid")
 
 
+@scenario(seconds=2)
+def only_a_crash_costs_the_lock_delay(scene):
+    sidecar = scene.sidecar(lease={"lockDelay": "1m"})
+    probe = scene.probe(sidecar)
+
+    probe.lock("released").release()
+    probe.work("once", "failed").then("finish", error="boom")
+    leader = probe.work("lead", "cancelled")
+    leader.then("cancel").result()
+    leader.then("finish")
+    for key in ("released", "failed", "cancelled"):
+        require(sidecar.acquire(key, wait=5), f"the key {key} is still closed")
+
+    probe.lock("killed")
+    probe.process.kill()
+    require(not sidecar.acquire("killed", wait=1), "the policy's lock delay has no effect")
+
+
+@scenario(cases=["unread", "took_effect", "closed_again"])
+def a_delete_whose_connection_ends_is_repeated_once(scene, case):
+    """The sidecar may close an idle connection at the moment at which the client reuses it."""
+    sidecar, stream, lease = scripted_lease(scene)
+
+    # This leaves two idle connections.
+    calls = [lease.probe.start("lock", key, waitMs=0) for key in "ab"]
+    for request in [sidecar.expect("POST") for _ in calls]:
+        request.refuse(423, "held")
+    for call in calls:
+        call.error("Held")
+    old_ports = {exchange.client_port for exchange in sidecar.exchanges}
+
+    release = lease.then("release")
+    first = sidecar.expect("DELETE")
+    first.disconnect()
+    second = sidecar.expect("DELETE")
+    require_equal(second.path, first.path, "the path of the second request")
+    require(second.client_port not in old_ports, "the second request reuses a connection")
+    require(not stream.is_closed(), "the client closed the stream before the DELETE had a response")
+
+    if case == "unread":
+        second.respond(204)
+    elif case == "took_effect":
+        second.refuse(410, "lease_released", reason="released")
+    else:
+        second.disconnect()
+    release.result()
+    sidecar.expect_nothing()
+
+
 @scenario()
 def other_work_is_told_to_stop_before_the_key_is_free(scene):
     """One branch of the work may still run when another one has failed."""

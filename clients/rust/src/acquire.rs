@@ -3,7 +3,7 @@
 use std::future::poll_fn;
 use std::time::Duration;
 
-use tracing::debug;
+use tracing::{debug, warn};
 
 use crate::client::Client;
 use crate::clock::Instant;
@@ -99,6 +99,7 @@ impl Attempt<'_> {
     }
 
     async fn wait_for_grant(&mut self, stream: &mut dyn EventStream) -> Result<Grant, Error> {
+        let mut is_failing = false;
         loop {
             let event = self.next_event(stream).await?;
             self.last_received = self.transport.clock().now();
@@ -107,7 +108,14 @@ impl Attempt<'_> {
                 Event::Granted(grant) => return Ok(grant),
                 Event::Refused(error) => return Err(error),
                 Event::Ended(end) => return Err(no_grant(&end.detail)),
+                Event::Failing(error) => {
+                    if !is_failing {
+                        warn!(keys = ?self.request.keys, error, "still waiting, but calls fail");
+                    }
+                    is_failing = true;
+                }
                 Event::Queued(position) => {
+                    is_failing = false;
                     debug!(keys = ?self.request.keys, position, "queued");
                     if let Some(callback) = &self.request.on_queued {
                         callback.0(position);

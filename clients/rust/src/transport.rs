@@ -43,6 +43,8 @@ pub(crate) enum Event {
     Activity,
     /// The caller waits at this position.
     Queued(u64),
+    /// The caller still waits, but the backend calls for it fail for this reason.
+    Failing(String),
     Granted(Grant),
     /// The acquire has failed.
     Refused(Error),
@@ -92,7 +94,7 @@ impl Transport {
         })
     }
 
-    /// Releases a lease. Makes a single attempt.
+    /// Releases a lease. A mark gets a single attempt, because the caller retries it.
     pub(crate) async fn release(
         &self,
         grant: &Grant,

@@ -62,7 +62,7 @@ export async function acquire(
 }
 
 async function receiveLease(stream: Stream, request: AcquireRequest): Promise<StreamLease> {
-  const grant = await waitForGrant(stream, request.signal);
+  const grant = await waitForGrant(stream, request);
   // A grant has at least half of its ttl left, unless `maxHold` is shorter. Scale the margin down
   // in that case, or the lease could be lost before the work starts.
   const { marginMs = Math.max(0, Math.min(grant.ttlMs / 10, grant.expiresInMs / 5)) } = request;
@@ -87,7 +87,8 @@ async function receiveLease(stream: Stream, request: AcquireRequest): Promise<St
   return lease;
 }
 
-async function waitForGrant(stream: Stream, signal: AbortSignal | undefined): Promise<Granted> {
+async function waitForGrant(stream: Stream, { keys, signal }: AcquireRequest): Promise<Granted> {
+  let isFailing = false;
   const wake = () => stream.onEvents();
   signal?.addEventListener("abort", wake);
 
@@ -97,6 +98,13 @@ async function waitForGrant(stream: Stream, signal: AbortSignal | undefined): Pr
 
       const event = stream.next();
       switch (event?.type) {
+        case "waiting":
+          if (event.failure && !isFailing) {
+            const message = `still waiting for ${keys.join(", ")}, but calls fail: ${event.failure}`;
+            process.emitWarning(message, "PawlWarning");
+          }
+          isFailing = event.failure !== undefined;
+          break;
         case "granted":
           return event;
         case "refused":

@@ -10,10 +10,11 @@ import {
   ConnectionPool,
   type ResponseHandler,
 } from "./connection.js";
-import { InvalidError, systemCode, UnavailableError } from "./errors.js";
+import { InvalidError, LostError, systemCode, UnavailableError } from "./errors.js";
 import type { AcquireRequest } from "./request.js";
 import {
   disconnected,
+  RELEASED,
   type ReleaseKind,
   Stream,
   type StreamEvent,
@@ -24,6 +25,8 @@ import { decodeError, decodeEvent, encodeAcquire, encodeRelease } from "./wire.j
 const ACQUIRE_HEADERS = "Accept: text/event-stream\r\nContent-Type: application/json\r\n";
 /** The sidecar writes to a waiting stream at least every 15 s. */
 const MAX_SILENT_SECONDS = 20;
+/** A timer may fire this much before its time. */
+const TIMER_TOLERANCE_MS = 2;
 
 /** Sends each acquire as a request for an event stream, and each release as a `DELETE`. */
 export class HttpTransport implements Transport {
@@ -50,7 +53,31 @@ export class HttpTransport implements Transport {
     this.#pool.close();
   }
 
-  release(leaseId: string, kind: ReleaseKind, timeoutMs: number): Promise<void> {
+  async release(leaseId: string, kind: ReleaseKind, timeoutMs: number): Promise<void> {
+    const path = encodeRelease(leaseId, kind);
+    const giveUpAt = performance.now() + timeoutMs;
+    try {
+      return await this.#delete(path, timeoutMs);
+    } catch (error) {
+      const isUnanswered = error instanceof UnavailableError && error.code === "no_sidecar";
+      if (!isUnanswered || kind === "mark" || performance.now() + TIMER_TOLERANCE_MS >= giveUpAt) {
+        throw error;
+      }
+    }
+
+    // The sidecar may have closed an idle connection just then, and others with it.
+    this.#pool.close();
+    try {
+      await this.#delete(path, giveUpAt - performance.now());
+    } catch (error) {
+      // The first request may have taken effect.
+      if (!(error instanceof LostError && error.reason === RELEASED.reason)) {
+        throw error;
+      }
+    }
+  }
+
+  #delete(path: string, timeoutMs: number): Promise<void> {
     return new Promise((resolve, reject) => {
       let body = "";
       let hasEnded = false;
@@ -60,7 +87,7 @@ export class HttpTransport implements Transport {
         return error ? reject(error) : resolve();
       };
 
-      const request = this.#format(`DELETE ${encodeRelease(leaseId, kind)}`, "", "");
+      const request = this.#format(`DELETE ${path}`, "", "");
       const connection = this.#pool.send(request, {
         onBody: (_, bytes) => {
           body += bytes;

@@ -60,8 +60,10 @@ function checkPermits({ keys, shared }: AcquireRequest, permits: number): void {
     throw invalid("permits needs an exclusive lease of one key");
   }
 
-  // The last permit has the longest key.
-  checkKey(permitKey(keys[0], permits - 1));
+  // The gate, for which the sidecar's waiters queue, has a longer key than any permit.
+  if (permits > 1) {
+    checkKey(`${keys[0]}~q${permits}`);
+  }
 }
 
 function checkRun({ occurrence, keepMs }: AcquireRequest): void {

@@ -21,8 +21,19 @@ export interface Ended {
   detail: string;
 }
 
+/** The caller is in the queue. */
+export interface Waiting {
+  type: "waiting";
+  /** Why the backend calls for the caller fail, if they do. */
+  failure: string | undefined;
+}
+
 export type StreamEvent =
-  Granted | Ended | { type: "extended"; deadline: Instant } | { type: "refused"; error: Error };
+  | Waiting
+  | Granted
+  | Ended
+  | { type: "extended"; deadline: Instant }
+  | { type: "refused"; error: Error };
 
 export const RELEASED: Ended = {
   type: "ended",
@@ -64,7 +75,7 @@ export abstract class Stream {
   /** Receives what the event loop has not delivered yet. Never blocks, and never throws. */
   abstract readPending(): void;
 
-  /** Releases the granted lease. Makes a single attempt. */
+  /** Releases the granted lease. A mark gets a single attempt, because the caller retries it. */
   abstract release(kind: ReleaseKind, timeoutMs: number): Promise<void>;
 
   /** Ends the stream, and frees its resources. */

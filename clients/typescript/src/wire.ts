@@ -77,6 +77,10 @@ export function decodeEvent(
 ): WireGrant | Exclude<StreamEvent, Granted> | undefined {
   try {
     switch (name) {
+      case "queued":
+        return { type: "waiting", failure: undefined };
+      case "failing":
+        return { type: "waiting", failure: asString(JSON.parse(data).detail) };
       case "granted":
         return decodeGrant(JSON.parse(data));
       case "renewed":
@@ -144,13 +148,14 @@ export function decodeError(status: number, body: string): Error {
   if (status === 408 || status === 429 || status >= 500) {
     return new UnavailableError(detail, code);
   }
-  return new InvalidError(detail, code, problem.field);
+  return new InvalidError(detail, code, problem.field, problem.maxMs);
 }
 
 interface Problem {
   code?: string;
   detail?: string;
   field?: string;
+  maxMs?: number;
   reason?: string;
   holder?: { owner: string; fencingToken?: number } | null;
 }

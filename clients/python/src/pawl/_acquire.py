@@ -9,7 +9,7 @@ from ._errors import Invalid, Lost, Unavailable
 from ._io import Io
 from ._lease import LeaseState, is_margin_valid
 from ._request import AcquireRequest
-from ._transport import Ended, Granted, Refused, Stream, Transport, poll_timeout
+from ._transport import Ended, Granted, Refused, Stream, Transport, Waiting, poll_timeout
 
 # The sidecar writes to a waiting stream at least every 15 s.
 MAX_SILENCE = 20.0
@@ -102,9 +102,15 @@ class Acquirer:
             raise
 
     async def _wait_for_grant(self, stream: Stream) -> Granted:
+        is_failing = False
         while True:
             polled_at = now()
             match stream.next_event():
+                case Waiting(failure):
+                    if failure and not is_failing:
+                        keys = ", ".join(self._request.keys)
+                        logger.warning("still waiting for %s, but calls fail: %s", keys, failure)
+                    is_failing = failure is not None
                 case Granted() as grant:
                     return grant
                 case Refused(error):

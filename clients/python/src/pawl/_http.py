@@ -8,7 +8,7 @@ from socket import socket
 
 from ._clock import now
 from ._connection import Address, Connection, ConnectionPool
-from ._errors import Invalid, Unavailable
+from ._errors import Invalid, Lost, Unavailable
 from ._io import Io
 from ._request import AcquireRequest
 from ._transport import Ended, Event, Refused, ReleaseKind
@@ -35,6 +35,25 @@ class HttpTransport:
 
     async def release(self, io: Io, lease_id: str, kind: ReleaseKind, give_up_at: float) -> None:
         path = encode_release(lease_id, kind)
+        try:
+            return await self._delete(io, path, give_up_at)
+        except Unavailable as error:
+            if error.code != "no_sidecar" or kind is ReleaseKind.MARK or now() >= give_up_at:
+                raise
+
+        # The sidecar may have closed an idle connection just then, and others with it.
+        self._pool.close()
+        try:
+            await self._delete(io, path, give_up_at)
+        except Lost as lost:
+            # The first request may have taken effect.
+            if lost.reason != "released":
+                raise
+
+    def close(self) -> None:
+        self._pool.close()
+
+    async def _delete(self, io: Io, path: str, give_up_at: float) -> None:
         connection = await self._send(io, "DELETE", path, "", b"", give_up_at)
 
         response, body = connection.response, b""
@@ -49,9 +68,6 @@ class HttpTransport:
 
         if response.status != 204:
             raise decode_error(response.status, body)
-
-    def close(self) -> None:
-        self._pool.close()
 
     async def _send(
         self, io: Io, method: str, path: str, headers: str, body: bytes, give_up_at: float

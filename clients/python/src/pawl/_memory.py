@@ -245,8 +245,9 @@ def _check_permits(request: AcquireRequest, permits: int) -> None:
     if request.shared or len(request.keys) > 1:
         raise _invalid("permits needs an exclusive lease of one key")
 
-    # The last permit has the longest key.
-    check_key(_permit_key(request.keys[0], permits - 1))
+    # The gate, for which the sidecar's waiters queue, has a longer key than any permit.
+    if permits > 1:
+        check_key(f"{request.keys[0]}~q{permits}")
 
 
 def _permit_key(key: str, permit: int) -> str:

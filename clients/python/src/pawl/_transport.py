@@ -49,7 +49,15 @@ class Refused:
     error: Exception
 
 
-Event: TypeAlias = Granted | Extended | Ended | Refused
+@dataclass(frozen=True)
+class Waiting:
+    """The caller is in the queue."""
+
+    failure: str | None
+    """Why the backend calls for the caller fail, if they do."""
+
+
+Event: TypeAlias = Waiting | Granted | Extended | Ended | Refused
 
 
 class ReleaseKind(Enum):
@@ -98,7 +106,7 @@ class Transport(Protocol):
         """Sends an acquire. Raises `Unavailable` or `Invalid` if it cannot be sent."""
 
     async def release(self, io: Io, lease_id: str, kind: ReleaseKind, give_up_at: float) -> None:
-        """Releases a lease. Makes a single attempt."""
+        """Releases a lease. A mark gets a single attempt, because the caller retries it."""
 
     def close(self) -> None:
         """Closes the idle connections."""

@@ -14,7 +14,7 @@ from urllib.parse import quote
 from ._clock import now
 from ._errors import AlreadyDone, Held, Holder, Invalid, Lost, Unavailable
 from ._request import AcquireRequest, to_millis
-from ._transport import Ended, Event, Extended, Granted, Refused, ReleaseKind
+from ._transport import Ended, Event, Extended, Granted, Refused, ReleaseKind, Waiting
 
 # The longest notice. After a `lost` event, it keeps the key closed until the lease's deadline or
 # its release (invariant: Reported expiries are binding).
@@ -108,6 +108,10 @@ class EventParser:
 def _decode_event(name: bytes, data: bytes) -> Event | None:
     try:
         match name:
+            case b"queued":
+                return Waiting(failure=None)
+            case b"failing":
+                return Waiting(failure=json.loads(data)["detail"])
             case b"granted":
                 return _decode_grant(json.loads(data.decode()))
             case b"renewed" | b"uncertain":

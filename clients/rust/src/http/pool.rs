@@ -53,6 +53,12 @@ impl ConnectionPool {
         }
     }
 
+    pub(super) fn close_idle(&self) {
+        if !self.creator.has_forked() {
+            self.idle.lock().clear();
+        }
+    }
+
     fn take_idle(&self) -> Option<OwnedFd> {
         if self.creator.has_forked() {
             return None;

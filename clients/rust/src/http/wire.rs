@@ -90,6 +90,7 @@ pub(super) fn decode_event(message: &SseMessage, keys: &[String], clock: Clock) 
     let data: Value = serde_json::from_slice(&message.data).unwrap_or_default();
     let event = match message.name.as_str() {
         "queued" => return data["position"].as_u64().map(Event::Queued),
+        "failing" => return Some(Event::Failing(data["detail"].as_str()?.to_owned())),
         "granted" => decode_grant(&data, keys, clock).map(Event::Granted),
         "renewed" | "uncertain" => decode_deadline(&data, clock).map(Event::Extended),
         "lost" => data["reason"].as_str().map(|reason| {

@@ -71,8 +71,9 @@ fn check_permits(request: &AcquireRequest, permits: u32) -> Result<(), Error> {
     }
 
     match request.keys.as_slice() {
-        // The last permit has the longest key.
-        [key] if !request.is_shared => check_key(&permit_key(key, permits - 1)),
+        [_] if !request.is_shared && permits == 1 => Ok(()),
+        // The gate, for which the sidecar's waiters queue, has a longer key than any permit.
+        [key] if !request.is_shared => check_key(&format!("{key}~q{permits}")),
         _ => refuse("permits needs an exclusive lease of one key"),
     }
 }

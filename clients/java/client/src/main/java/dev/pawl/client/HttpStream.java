@@ -1,5 +1,7 @@
 package dev.pawl.client;
 
+import static java.lang.System.Logger.Level.WARNING;
+
 import com.google.gson.JsonObject;
 import java.time.Duration;
 import java.util.Optional;
@@ -7,6 +9,8 @@ import java.util.function.Consumer;
 
 /** An acquire whose response is an event stream. No other class knows the lease id. */
 final class HttpStream implements LeaseStream {
+  private static final System.Logger LOG = System.getLogger(HttpStream.class.getName());
+
   /** How long to wait for the end of a stream that the sidecar is about to end. */
   private static final Duration END_TIMEOUT = Duration.ofMillis(250);
 
@@ -17,6 +21,7 @@ final class HttpStream implements LeaseStream {
   private volatile Moment lastReceived = Moment.now();
   private volatile String leasePath;
   private volatile boolean isEnding;
+  private volatile boolean isFailing;
 
   // The event that is being read. The connection delivers one line at a time.
   private final StringBuilder eventData = new StringBuilder();
@@ -56,12 +61,12 @@ final class HttpStream implements LeaseStream {
 
   @Override
   public void release(Duration timeout) {
-    delete("", timeout);
+    deleteAtMostTwice("", timeout);
   }
 
   @Override
   public void giveUp(Duration timeout) {
-    delete("?gaveUp=true", timeout);
+    deleteAtMostTwice("?gaveUp=true", timeout);
   }
 
   @Override
@@ -76,6 +81,30 @@ final class HttpStream implements LeaseStream {
       Threads.awaitUninterruptibly(exchange.response(), Durations.min(timeout, END_TIMEOUT));
     }
     exchange.abort();
+  }
+
+  /** Repeats a release whose connection has ended. A mark has its own retries. */
+  private void deleteAtMostTwice(String query, Duration timeout) {
+    Moment giveUpAt = Moment.after(timeout);
+    try {
+      delete(query, timeout);
+      return;
+    } catch (UnavailableException error) {
+      if (!error.code().equals("no_sidecar") || giveUpAt.hasPassed()) {
+        throw error;
+      }
+    }
+
+    // The sidecar may have closed an idle connection just then, and others with it.
+    transport.closeIdleConnections();
+    try {
+      delete(query, giveUpAt.remaining());
+    } catch (LostException lost) {
+      // The first request may have taken effect.
+      if (!lost.reason().equals(Event.Ended.RELEASED.reason())) {
+        throw lost;
+      }
+    }
   }
 
   private void delete(String query, Duration timeout) {
@@ -105,8 +134,19 @@ final class HttpStream implements LeaseStream {
       leasePath = "/v1/leases/" + Wire.encode(Wire.text(data, "leaseId").orElse(""));
     } else if (name.equals("failed") || name.equals("lost")) {
       isEnding = true;
+    } else if (name.equals("queued")) {
+      isFailing = false;
+    } else if (name.equals("failing") && !isFailing) {
+      isFailing = true;
+      warnOfFailure(Wire.text(data, "detail").orElse("the sidecar gives no reason"));
     }
     Wire.decodeEvent(name, data).ifPresent(listener);
+  }
+
+  /** The log may block, and this thread reads the streams of all leases. */
+  private void warnOfFailure(String detail) {
+    String message = "still waiting for " + request.describeKeys() + ", but calls fail: " + detail;
+    Threads.HANDLERS.execute(() -> LOG.log(WARNING, message));
   }
 
   private void onEnd(Exchange.Response response, Throwable error) {

@@ -210,8 +210,10 @@ final class MemoryTransport implements Transport {
       throw InvalidException.field("permits needs an exclusive lease of one key");
     }
 
-    // The last permit has the longest key.
-    validateKey(permitKey(request.keys().get(0), permits - 1));
+    // The gate, for which the sidecar's waiters queue, has a longer key than any permit.
+    if (permits > 1) {
+      validateKey(request.keys().get(0) + "~q" + permits);
+    }
   }
 
   private static String permitKey(String key, int permit) {

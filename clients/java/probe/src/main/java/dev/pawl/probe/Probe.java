@@ -183,7 +183,9 @@ public final class Probe {
         new Formatter() {
           @Override
           public String format(LogRecord entry) {
-            return entry.getMessage()
+            return entry.getLevel()
+                + " "
+                + entry.getMessage()
                 + (entry.getThrown() == null ? "" : ": " + entry.getThrown())
                 + "\n";
           }
