@@ -15,6 +15,7 @@ use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue};
 use hyper::http::request::Builder;
 use hyper::{Request, StatusCode};
 
+use crate::background::Background;
 use crate::clock::{Clock, Instant};
 use crate::error::{Error, Lost};
 use crate::request::AcquireRequest;
@@ -38,6 +39,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub(crate) struct HttpTransport {
     pub(crate) clock: Clock,
+    /// Sends the releases of dropped leases.
+    pub(crate) background: Background,
     url: String,
     token_file: Option<PathBuf>,
     pool: Arc<ConnectionPool>,
@@ -53,6 +56,7 @@ impl HttpTransport {
 
         Ok(Self {
             clock: Clock::boot(),
+            background: Background::new(),
             url,
             token_file,
             pool: Arc::new(ConnectionPool::new(address)),
@@ -77,6 +81,27 @@ impl HttpTransport {
     }
 
     pub(crate) async fn release(
+        &self,
+        grant: &Grant,
+        kind: ReleaseKind,
+        give_up_at: Instant,
+    ) -> Result<(), Error> {
+        let response = self.delete(grant, kind, give_up_at).await;
+        let is_unanswered = matches!(&response, Err(error) if error.code() == "no_sidecar");
+        if !is_unanswered || kind == ReleaseKind::Mark || self.clock.now() >= give_up_at {
+            return response;
+        }
+
+        // The sidecar may have closed an idle connection just then, and others with it.
+        self.pool.close_idle();
+        match self.delete(grant, kind, give_up_at).await {
+            // The first request may have taken effect.
+            Err(Error::Lost(lost)) if lost.is_release() => Ok(()),
+            response => response,
+        }
+    }
+
+    async fn delete(
         &self,
         grant: &Grant,
         kind: ReleaseKind,

@@ -29,14 +29,14 @@ mod release;
 /// locked.
 ///
 /// # Dropping
-/// Dropping the last clone releases the lease, on a short-lived thread. An early return, a
-/// cancellation or a panic therefore leaves no lock behind. This never blocks, and needs no
-/// runtime. Prefer `release`, because a drop:
+/// Dropping the last clone releases the lease, on one of up to four short-lived threads of its
+/// client. An early return, a cancellation or a panic therefore leaves no lock behind. This never
+/// blocks, and needs no runtime. Prefer `release`, because a drop:
 ///
 /// - does not report whether the lease was lost before the work ended,
 /// - does not wait until the key is free, so an immediate `try_lock` may still be refused,
 /// - costs the policy's `lease.lockDelay` if the process exits right afterwards,
-/// - and starts a thread, and gives up a connection that could have been reused.
+/// - and may start a thread, and gives up a connection that could have been reused.
 ///
 /// # Runtimes
 /// A task in the runtime that acquired the lease reads its events. If that runtime shuts down, the

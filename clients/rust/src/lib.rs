@@ -44,6 +44,7 @@
 //! crate of Pawl, and reaches the sidecar only through its HTTP API.
 
 mod acquire;
+mod background;
 mod client;
 mod clock;
 mod error;

@@ -1,10 +1,8 @@
 //! Releases a lease, and marks the run of a job.
 
 use std::sync::Arc;
-use std::thread;
 use std::time::Duration;
 
-use tokio::runtime;
 use tracing::debug;
 
 use super::{Lease, Shared};
@@ -176,9 +174,10 @@ impl Shared {
 impl Drop for Shared {
     fn drop(&mut self) {
         let is_open = self.state.get_mut().stream.is_some();
-        if !is_open || matches!(self.transport, Transport::Memory(_)) {
-            return;
-        }
+        let http = match &self.transport {
+            Transport::Http(http) if is_open => Arc::clone(http),
+            _ => return,
+        };
         let Ok(kind) = self.begin_release(ReleaseKind::Plain) else {
             return;
         };
@@ -187,17 +186,12 @@ impl Drop for Shared {
         let (transport, grant) = (self.transport.clone(), Arc::clone(&self.grant));
         let stream = self.state.get_mut().stream.take();
 
-        // The caller's runtime may never run another task. If there is no thread or runtime for the
-        // request, the stream just ends.
-        let release = move || {
-            if let Ok(runtime) = runtime::Builder::new_current_thread().enable_all().build() {
-                let response = runtime.block_on(transport.release(&grant, kind, give_up_at));
-                debug!(keys = ?grant.keys, ?response, "released a dropped lease");
-            }
+        // The timeout includes the time in the queue, so a frozen sidecar causes no backlog.
+        http.background.run(async move {
+            let response = transport.release(&grant, kind, give_up_at).await;
+            debug!(keys = ?grant.keys, ?response, "released a dropped lease");
             drop(stream);
-        };
-        let thread = thread::Builder::new().name("pawl-release".to_owned());
-        let _ = thread.spawn(release);
+        });
     }
 }
 
