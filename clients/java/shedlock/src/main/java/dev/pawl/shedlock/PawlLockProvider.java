@@ -28,7 +28,8 @@ import net.javacrumbs.shedlock.support.LockException;
  *
  * <ul>
  *   <li>{@code lockAtMostFor} ends the lock, even if the task still runs. The lease signals the
- *       loss a margin earlier. If the JVM dies, the lock is free at once.
+ *       loss a margin earlier. If the JVM dies, the lock is free at once. Both ends are followed by
+ *       the policy's {@code lease.lockDelay}, if it has one.
  *   <li>{@code lockAtLeastFor} is a mark that is written when the task ends, and may be up to 30
  *       days. A JVM that dies during the task leaves no mark, so the task can run again sooner.
  * </ul>
