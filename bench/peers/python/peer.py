@@ -22,28 +22,20 @@ def open_pawl(address):
 
 def open_redis_py(address):
     server = redis.Redis.from_url(f"redis://{address}")
-
-    def acquire(key):
-        lock = server.lock(key, timeout=10)
-        lock.acquire()
-        return lock
-
-    return acquire
+    return lambda key: server.lock(key, timeout=10)
 
 
-def cycles(acquire, count, think_us, hold_us):
+def cycles(lock, count, think_us, hold_us):
     """Returns the median µs of an acquire, of a release, and of both."""
     times = []
     for key in itertools.islice(FRESH_KEYS, count):
         time.sleep(think_us / 1e6)
 
         start = time.perf_counter()
-        lock = acquire(key)
-        acquired = time.perf_counter() - start
-        time.sleep(hold_us / 1e6)
-
-        start = time.perf_counter()
-        lock.release()
+        with lock(key):
+            acquired = time.perf_counter() - start
+            time.sleep(hold_us / 1e6)
+            start = time.perf_counter()
         released = time.perf_counter() - start
         times.append((acquired, released, acquired + released))
 
