@@ -100,8 +100,8 @@ async function waitForGrant(stream: Stream, { keys, signal }: AcquireRequest): P
       switch (event?.type) {
         case "waiting":
           if (event.failure && !isFailing) {
-            const message = `still waiting for ${keys.join(", ")}, but calls fail: ${event.failure}`;
-            process.emitWarning(message, "PawlWarning");
+            const message = `still waiting for ${keys.join(", ")}, but calls fail`;
+            process.emitWarning(`${message}: ${event.failure}`, "PawlWarning");
           }
           isFailing = event.failure !== undefined;
           break;
