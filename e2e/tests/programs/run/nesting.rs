@@ -136,10 +136,13 @@ fn a_run_with_a_sidecar_of_its_own_does_not_wait_for_the_outer_run() {
 fn a_run_in_between_does_not_redirect_a_saved_backend() {
     let (fixture, _sidecar) = CliFixture::with_sidecar();
     let (_protected, protected) = start_protected_redis();
-    fixture.write(
-        "script",
-        "PAWL_BACKEND=memory pawl run a env PAWL_BACKEND=$PAWL_BACKEND pawl run b true",
+    let (other, _) = start_redis();
+    let inner = "env PAWL_BACKEND=$main pawl run b true";
+    let script = format!(
+        "main=$PAWL_BACKEND; PAWL_BACKEND={} pawl run a {inner}",
+        other.url()
     );
+    fixture.write("script", &script);
 
     fixture
         .shell(&format!("PAWL_BACKEND={protected} pawl run k sh script"))
