@@ -4,13 +4,15 @@
 //! thus create it in the caller's process group, and leave that group before any work starts.
 
 use std::{
-    collections::BTreeMap,
     env,
     ffi::{OsStr, OsString},
-    io,
+    io, iter,
     os::{
         fd::{AsFd, BorrowedFd, OwnedFd},
-        unix::process::CommandExt,
+        unix::{
+            ffi::{OsStrExt as _, OsStringExt as _},
+            process::CommandExt,
+        },
     },
     process::Command,
 };
@@ -29,27 +31,46 @@ use crate::error::{CliError, signal_exit_code};
 const MIN_INHERITED_FD: i32 = 10;
 
 /// The prefix of the variables that carry the command's arguments to its process. It is followed by
-/// the index of the argument.
+/// the index of a chunk. Together, the chunks have `LENGTH:BYTES` for each argument.
 const ARGUMENT_PREFIX: &str = "PAWL__ARGV_";
+/// The size of a chunk. Linux limits a variable to 128 KiB.
+const CHUNK_BYTES: usize = 64 * 1024;
 
 /// Passes the command and its arguments through the guard's environment. If they were on its
 /// command line, `pkill -9 -f` with the job's name would kill the guard along with the wrapper, and
 /// nobody would end the job's other processes (invariant: The work stops before the lock moves).
 pub(super) fn pass_arguments(guard: &mut Command, argv: Vec<OsString>) {
-    for (index, argument) in argv.into_iter().enumerate() {
-        guard.env(format!("{ARGUMENT_PREFIX}{index}"), argument);
+    let mut encoded = Vec::new();
+    for argument in argv {
+        encoded.extend(format!("{}:", argument.len()).bytes());
+        encoded.extend(argument.into_vec());
+    }
+
+    for (index, chunk) in encoded.chunks(CHUNK_BYTES).enumerate() {
+        guard.env(
+            format!("{ARGUMENT_PREFIX}{index}"),
+            OsStr::from_bytes(chunk),
+        );
     }
 }
 
-/// Returns the variables of [`pass_arguments`] and their values, in the order of the arguments.
-fn passed_arguments() -> (Vec<OsString>, Vec<OsString>) {
-    let by_index: BTreeMap<usize, _> = env::vars_os()
-        .filter_map(|(name, value)| {
-            let index = name.to_str()?.strip_prefix(ARGUMENT_PREFIX)?.parse().ok()?;
-            Some((index, (name, value)))
-        })
-        .collect();
-    by_index.into_values().unzip()
+/// Returns the names of the variables of [`pass_arguments`], and the arguments.
+fn passed_arguments() -> (Vec<String>, Vec<OsString>) {
+    let (names, chunks): (Vec<_>, Vec<_>) = (0..=u16::MAX)
+        .map(|index| format!("{ARGUMENT_PREFIX}{index}"))
+        .map_while(|name| env::var_os(&name).map(|chunk| (name, chunk.into_vec())))
+        .unzip();
+
+    let encoded = chunks.concat();
+    let mut rest = &encoded[..];
+    let arguments = iter::from_fn(|| {
+        let colon = rest.iter().position(|byte| *byte == b':')?;
+        let length = str::from_utf8(&rest[..colon]).ok()?.parse().ok()?;
+        let argument;
+        (argument, rest) = rest[colon + 1..].split_at_checked(length)?;
+        Some(OsStr::from_bytes(argument).to_owned())
+    });
+    (names, arguments.collect())
 }
 
 /// How the command's own process ended.

@@ -257,3 +257,14 @@ fn only_a_standby_does_not_repeat_its_progress_message() {
     assert_eq!(output.matches("waiting").count(), 2, "{output}");
     assert_eq!(standby.output().lines().count(), 1);
 }
+
+#[test]
+fn the_command_can_have_as_many_arguments_as_without_pawl() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    let arguments = "'' 1: $(seq -f f%07g.log 70000)";
+
+    let line = format!(r#"pawl run k sh -c 'echo $# "[$1]" $2 ${{70002}}' sh {arguments}"#);
+
+    let output = fixture.shell(&line).assert_exit(0);
+    assert_eq!(output, "70002 [] 1: f0070000.log\n");
+}
