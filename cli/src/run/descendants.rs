@@ -106,7 +106,8 @@ impl Descendants {
 
     /// Sends SIGTERM to `processes`, and SIGCONT so that a stopped one can handle it. None gets
     /// SIGTERM twice, because that often means to quit without cleaning up. The members of
-    /// `terminated_group` have it already. This stops at `kill_at`, when SIGKILL is due.
+    /// `terminated_group` have it already, and a nested `pawl run` passes it on to its command. This
+    /// stops at `kill_at`, when SIGKILL is due.
     pub(super) fn terminate(
         &mut self,
         processes: &[ProcessInfo],
@@ -114,7 +115,8 @@ impl Descendants {
         kill_at: Instant,
     ) {
         for process in processes.iter().take_while(|_| clock::now() < kill_at) {
-            if self.terminated.insert(process.pid) && Some(process.group) != terminated_group {
+            let is_new = self.terminated.insert(process.pid);
+            if is_new && Some(process.group) != terminated_group && !process.is_in_nested_run() {
                 process.signal(Signal::TERM);
             }
             process.signal(Signal::CONT);

@@ -22,7 +22,10 @@ use rustix::{
 };
 use rustix_libc_wrappers::process::SignalExt;
 
-use super::signals::SignalSet;
+use super::{
+    helper::{GUARD_ROLE, WITNESS_ROLE},
+    signals::SignalSet,
+};
 use crate::{clock, error::CliError};
 
 /// What messages call the source of the list of processes.
@@ -287,6 +290,20 @@ impl ProcessInfo {
             session: field(6)?.parse().ok()?,
             start_time: field(22)?.parse().ok()?,
         })
+    }
+
+    /// Returns whether this is a helper of another `pawl run`, or a child of its guard.
+    pub(super) fn is_in_nested_run(&self) -> bool {
+        let has_role = |pid: RawPid, role: &str| {
+            let arguments = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
+            pid != getpid().as_raw_pid()
+                && arguments.starts_with(format!("pawl\0{role}\0").as_bytes())
+        };
+
+        let pid = self.pid.as_raw_pid();
+        has_role(pid, WITNESS_ROLE)
+            || has_role(pid, GUARD_ROLE)
+            || has_role(self.parent, GUARD_ROLE)
     }
 
     /// Sends a signal to this process, and never to a later one with the same id. Does nothing if

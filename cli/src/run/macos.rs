@@ -233,6 +233,12 @@ pub(super) struct ProcessInfo {
 }
 
 impl ProcessInfo {
+    /// Returns `false`, so the command of a nested `pawl run` can get SIGTERM twice.
+    #[expect(clippy::unused_self, reason = "Linux looks at the process")]
+    pub(super) const fn is_in_nested_run(&self) -> bool {
+        false
+    }
+
     /// Returns `None` if the process has exited.
     fn read(ProcessIdentity { pid, id, .. }: ProcessIdentity) -> Option<Self> {
         let status = process::status(pid.as_raw_pid()).ok()?;

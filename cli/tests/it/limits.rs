@@ -69,6 +69,19 @@ fn a_shorter_limit_of_the_policy_is_announced_at_the_start() {
     fixture.pawl("who k").assert_exit_with(0, "lock_delay");
 }
 
+#[test]
+fn the_command_of_a_nested_run_gets_term_once() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    // A builtin that waits lets each signal run the trap at once.
+    let script = "trap 'echo TERM' TERM; (trap '' TERM; sleep 1) & until wait $!; do :; done";
+    fixture.write("program", script);
+
+    let mut wrapper = fixture.pawl("run --max-hold 500ms a pawl run b sh program");
+
+    let output = wrapper.assert_exit(EXIT_TIMED_OUT);
+    assert_eq!(output.matches("TERM\n").count(), 1, "{output}");
+}
+
 /// With a short ttl the deadline is always near, but it keeps moving.
 #[test]
 fn the_time_that_another_stop_signal_gets_does_not_depend_on_the_ttl() {
