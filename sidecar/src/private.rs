@@ -6,7 +6,7 @@
 
 use std::{
     env,
-    fs::Permissions,
+    fs::{File, Permissions},
     io::{self, BufRead as _, Read as _, Write as _},
     os::unix::fs::PermissionsExt as _,
     path::PathBuf,
@@ -108,10 +108,20 @@ pub(crate) async fn drain_when_parent_is_done(drain: Drain) {
     let read = tokio::task::spawn_blocking(|| io::stdin().read_exact(&mut [0])).await;
 
     // After an error, the end could no longer be noticed, so treat any error as the end.
-    if !matches!(read, Ok(Ok(()))) {
+    if matches!(read, Ok(Ok(()))) {
+        std::thread::spawn(close_stderr_after_parent);
+    } else {
         tokio::time::sleep(STREAM_CLOSE_DELAY).await;
     }
 
     tracing::info!("the parent is done; draining");
     drain.start();
+}
+
+/// Lets go of standard error if the parent exits without waiting for the drain, as it does during
+/// an outage. Its caller may be reading that pipe to its end.
+fn close_stderr_after_parent() -> io::Result<()> {
+    io::copy(&mut io::stdin(), &mut io::sink())?;
+    let null = File::options().write(true).open("/dev/null")?;
+    Ok(rustix::stdio::dup2_stderr(null)?)
 }

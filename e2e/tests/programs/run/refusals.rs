@@ -70,6 +70,22 @@ fn a_wait_that_ends_during_an_outage_never_gives_the_conflict_exit_code() {
 }
 
 #[test]
+fn a_caller_that_reads_the_output_does_not_wait_for_the_sidecars_drain() {
+    let (redis, _) = start_redis();
+    let fixture = CliFixture::new("");
+    let backend = format!("--backend {}", redis.url());
+    let _holder = fixture.start_holder(&format!("{backend} k"), "");
+    let start = now();
+    let mut caller = fixture.shell(&format!("pawl run {backend} -w 2 k true 2>&1 | cat"));
+    caller.wait_for_output("is held by");
+
+    redis.pause();
+
+    caller.assert_exit(0);
+    assert!(now() < start + Duration::from_secs(6));
+}
+
+#[test]
 fn an_explicit_wait_outlasts_an_outage_of_the_backend() {
     let (redis, _) = start_redis();
     redis.kill();
