@@ -237,7 +237,8 @@ fn describe_error(error: &tokio_postgres::Error) -> String {
             },
             ErrorCategory::Config if root_cause(error) == "password missing" => {
                 "it requires a password, and none is configured: set credentialsSecretRef, or put \
-                 it into the URL in PAWL_BACKEND"
+                 it into the URL in PAWL_BACKEND (PGPASSWORD counts only if PGHOST is unset or \
+                 names the same host)"
                     .to_owned()
             }
             ErrorCategory::Config => format!("the login failed: {}", root_cause(error)),

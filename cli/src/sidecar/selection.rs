@@ -75,9 +75,13 @@ impl OuterSidecar {
     }
 }
 
-/// Returns whether a URL has a login or a password parameter.
+/// Returns whether a URL has a password parameter, or a login other than a user of Postgres.
 fn may_have_password(url: &str) -> bool {
-    url.contains('@') || url.contains("password=")
+    let is_user = |start: &str| start.starts_with("postgres") && start.matches(':').count() == 1;
+    let has_login = url
+        .rsplit_once('@')
+        .is_some_and(|(start, _)| !is_user(start));
+    has_login || url.contains("password=")
 }
 
 impl SidecarOptions {
@@ -167,4 +171,21 @@ fn local_url() -> String {
         .map(|path| format!("unix:{path}"))
         .or(variable("PAWL_LISTEN").map(|address| format!("http://{address}")))
         .unwrap_or_else(|| DEFAULT_URL.into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_user_of_postgres_is_no_password() {
+        assert!(!may_have_password("postgres://app@db:5432/app"));
+        for url in [
+            "postgres://app:x@db/app",
+            "postgres://app@db/app?password=x",
+            "redis://x@db",
+        ] {
+            assert!(may_have_password(url), "{url}");
+        }
+    }
 }

@@ -200,7 +200,10 @@ impl BackendUrl {
 
         if settings.get(Setting::Certificate).is_some() != settings.get(Setting::Key).is_some() {
             let problem = "the URL has only one of a client certificate and its key";
-            return Err(BackendUrlError::new(problem, "name both files"));
+            return Err(BackendUrlError::new(
+                problem,
+                "name both files, or write sslrootcert for the server's authority",
+            ));
         }
         Ok(())
     }

@@ -38,7 +38,8 @@ pub fn tls_explanation(reason: &str) -> &'static str {
         }
         "no_subject_alt_name" => {
             "has a certificate with a common name (CN) alone, which does not count: issue one with a subjectAltName, \
-             or give its authority and set sslmode=verify-ca (Postgres) or tlsVerify: CA (Redis)"
+             or give its authority and set sslmode=verify-ca (Postgres) or tlsVerify: CA (Redis; \
+             ssl_check_hostname=false with --backend)"
         }
         "name_mismatch" => {
             "has a certificate for another name: correct the address, or give that name as tls.serverName"
@@ -54,7 +55,8 @@ pub fn tls_explanation(reason: &str) -> &'static str {
             "has a certificate that is not valid yet: compare the clocks"
         }
         "unknown_ca" => {
-            "has a certificate of an authority that is not trusted: put that authority into ca.crt"
+            "has a certificate of an authority that is not trusted: put that authority into ca.crt, \
+             or name its file in the URL of --backend (sslrootcert, ssl_ca_certs)"
         }
         "client_certificate_required" => "wants a client certificate: give tls.clientCertSecretRef",
         "client_certificate_expired" | "client_unknown_ca" | "client_certificate_refused" => {

@@ -113,13 +113,14 @@ const POSTGRES: ParameterTable = &[
 ];
 
 /// The variables of libpq that protect a connection, each with the parameter that it stands for.
-const LIBPQ_VARIABLES: [(&str, &str); 9] = [
+const LIBPQ_VARIABLES: [(&str, &str); 10] = [
     ("PGSSLMODE", "sslmode"),
     ("PGSSLROOTCERT", "sslrootcert"),
     ("PGREQUIRESSL", "requiressl"),
     ("PGCHANNELBINDING", "channel_binding"),
     ("PGGSSENCMODE", "gssencmode"),
     ("PGREQUIREAUTH", "require_auth"),
+    ("PGREQUIREPEER", "requirepeer"),
     ("PGSSLCRL", "sslcrl"),
     ("PGSSLCRLDIR", "sslcrldir"),
     ("PGSSLMINPROTOCOLVERSION", "ssl_min_protocol_version"),
@@ -163,6 +164,8 @@ impl ConnectionSettings {
     /// Formats a setting as `NAME=VALUE`, for a message. It must not be the password.
     pub(super) fn describe(&self, setting: Setting) -> String {
         let (name, value) = self.0.get(&setting).cloned().unwrap_or_default();
+        // After a mistyped separator, the value has further parameters, and perhaps the password.
+        let value = value.split_inclusive('=').next().unwrap_or_default();
         format!("{name}={}", value.escape_debug())
     }
 

@@ -20,7 +20,7 @@ struct Server {
 /// Rewrites the URL in `url.spec` to the form that a policy accepts, and completes the login.
 pub(super) fn apply_settings(
     url: &mut BackendUrl,
-    settings: ConnectionSettings,
+    mut settings: ConnectionSettings,
     variable: ReadVariable<'_>,
 ) -> Result<(), BackendUrlError> {
     let variable = |name: &str| variable(name).filter(|value| !value.is_empty());
@@ -40,6 +40,8 @@ pub(super) fn apply_settings(
         ));
     }
 
+    let url_wants_tls = settings.wants_tls();
+    add_libpq_defaults(&mut settings, &variable)?;
     add_default_login(&mut url.login, &servers, &variable);
     if settings.get(Setting::ChannelBindingRequired).is_some() {
         url.spec["channelBinding"] = "Require".into();
@@ -66,7 +68,7 @@ pub(super) fn apply_settings(
         }
         _ => {
             let servers: Vec<String> = servers.iter().map(Server::authority).collect();
-            let query = apply_tls(url, settings, &variable)?;
+            let query = apply_tls(url, settings, url_wants_tls)?;
             format!("postgres://{}/{database}{query}", servers.join(","))
         }
     };
@@ -147,18 +149,13 @@ fn add_default_login(login: &mut OptionalLogin, servers: &[Server], variable: Re
     }
 }
 
-/// Adds the TLS files to `url`, and returns the query with the `sslmode`.
+/// Adds the TLS files to `url`, and returns the query with the `sslmode`. `url_wants_tls` says
+/// whether the URL itself, without the variables, has a setting for TLS.
 fn apply_tls(
     url: &mut BackendUrl,
     mut settings: ConnectionSettings,
-    variable: ReadVariable<'_>,
+    url_wants_tls: bool,
 ) -> Result<String, BackendUrlError> {
-    let url_wants_tls = settings.wants_tls();
-    add_libpq_defaults(&mut settings, variable)?;
-    if settings.get(Setting::ChannelBindingRequired).is_some() {
-        url.spec["channelBinding"] = "Require".into();
-    }
-
     let is_required = [Setting::TlsRequired, Setting::ChannelBindingRequired]
         .iter()
         .any(|setting| settings.get(*setting).is_some());

@@ -225,8 +225,10 @@ fn no_variable_that_protects_the_password_is_ignored() {
         ("PGGSSENCMODE", "require"),
         ("PGREQUIREAUTH", "scram-sha-256"),
     ] {
-        let error = build_with(name, value).unwrap_err();
-        assert!(error.contains(name), "{error}");
+        for url in ["postgres://ann@h/db", "postgres://ann@/db?host=/run"] {
+            let error = build_in(&[(name, value)], url, &[]).unwrap_err();
+            assert!(error.contains(name), "{error}");
+        }
     }
 }
 
@@ -256,6 +258,10 @@ fn a_url_whose_meaning_cannot_be_kept_is_refused_without_its_password() {
         ("postgres://h/db?password=a&hunter2", "malformed parameter"),
         ("postgres://h/db?password=a&hunter", "malformed parameter"),
         ("postgres://h/db?sslmode=", "sslmode is empty"),
+        (
+            "postgres://h/db?sslmode=require?password=hunter2",
+            "is not supported",
+        ),
         ("redis://ann@h?password=hunter2", "two passwords"),
         (
             "postgres://h/db?secret=hunter2",
