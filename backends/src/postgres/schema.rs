@@ -80,6 +80,10 @@ pub(super) async fn ensure_installed(
 
         if !(has_version_table && is_installed(client, schema).await?) {
             refuse_foreign_tables(client, schema).await?;
+            if has_version_table {
+                // Somebody has emptied the tables, so holds may have been lost.
+                query(client, "SET LOCAL pawl.was_used = true").await?;
+            }
             query(client, &statements(schema)).await?;
         }
         client.batch_execute("COMMIT").await?;

@@ -198,7 +198,10 @@ async fn dropped_tables_grant_nothing_that_may_be_held() {
 
 #[tokio::test]
 async fn emptied_tables_count_as_lost_data() {
-    for mode in MODES {
+    for (mode, is_new) in MODES
+        .into_iter()
+        .flat_map(|mode| [(mode, false), (mode, true)])
+    {
         let server = PostgresServer::start(PostgresOptions::default());
         let a = spawn_backend_at(&server, mode);
         a.acquire_until_granted(&acquire_request("k")).await;
@@ -207,8 +210,11 @@ async fn emptied_tables_count_as_lost_data() {
             "TRUNCATE pawl.schema_version, pawl.locks, pawl.sharers, pawl.waiters, pawl.abandoned, \
              pawl.marks, pawl.heartbeats, pawl.epochs, pawl.canaries",
         );
-        let busy = a.expect_busy(&acquire_request("k")).await;
-        assert_eq!(busy.reason.as_str(), "recovering", "{mode:?}");
+        // A sidecar that starts now may be the first to see that.
+        let newcomer = is_new.then(|| spawn_backend_at(&server, mode));
+        let first = newcomer.as_ref().unwrap_or(&a);
+        let busy = first.expect_busy(&acquire_request("k")).await;
+        assert_eq!(busy.reason.as_str(), "recovering", "{mode:?}, {is_new}");
         a.backend.check().await.unwrap();
 
         server.end_recovery_pause();
