@@ -131,6 +131,7 @@ pub(crate) fn who_has_permits(
             plain_text(&gate["owner"]),
             describe_waiters(gate)
         ),
+        Some(gate) if gate["waitingCallers"].as_u64() > Some(0) => describe_waiters(gate),
         Some(_) => format!("nobody waits with -j {}", permits.len()),
     });
 

@@ -51,6 +51,29 @@ fn a_server_that_refuses_writes_is_an_outage() {
     }
 }
 
+/// A full Redis still renews the gate and the last permit, which the waiters' own sidecar holds.
+#[test]
+fn all_waiters_for_permits_learn_that_the_server_refuses_writes() {
+    let (redis, backend) = start_redis();
+    let [here, other] = [(); 2].map(|()| CliFixture::new(&backend));
+    let _sidecars = [&here, &other].map(|fixture| fixture.start_sidecar(&[]));
+    let _last_permit = here.start_holder("k~1", "");
+    let (mut first_permit, _) = other.start_holder("k", "");
+    let mut waiters = ["position 1", "position 2"].map(|position| {
+        let waiter = here.run("--connect 1s -j 2 k", "true");
+        waiter.wait_for_output(position);
+        waiter
+    });
+
+    let _: String = redis.run(&["CONFIG", "SET", "maxmemory", "1"]);
+    other.touch("go");
+    first_permit.assert_exit(0);
+
+    for waiter in &mut waiters {
+        waiter.assert_exit_with(EXIT_UNAVAILABLE, "memory");
+    }
+}
+
 #[test]
 fn a_wait_that_ends_during_an_outage_never_gives_the_conflict_exit_code() {
     for fault in [RedisServer::pause, RedisServer::kill] {

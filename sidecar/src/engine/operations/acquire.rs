@@ -311,14 +311,25 @@ impl EngineState {
         entry.slot.waiters_ahead(waiter.queued_as)
     }
 
-    /// Returns the backend error that keeps a waiter from being served, if there is one. A recovery
-    /// pause is no such error, because it ends by itself.
-    pub(crate) fn blocking_error(&self, now: Instant, id: WaiterId) -> Option<EngineError> {
-        let entry = self.slots.get(self.waiters.get(id)?.slot)?;
-        let error = entry.slot.blocking_error()?;
+    /// Returns the backend error that keeps a waiter from being served, at its own key or at one of
+    /// its `permits`. A recovery pause is no such error, because it ends by itself.
+    pub(crate) fn blocking_error(
+        &self,
+        now: Instant,
+        id: WaiterId,
+        permits: &[Key],
+    ) -> Option<EngineError> {
+        let waiter = self.waiters.get(id)?;
+        let slots_by_key = waiter.backend.slots.borrow();
+        let permit_slots = permits.iter().filter_map(|key| slots_by_key.get(key));
 
-        let is_failure = error.recovers_at().is_none();
-        is_failure.then(|| entry.backend.wrap_error(now, Arc::clone(error)))
+        let error = std::iter::once(&waiter.slot)
+            .chain(permit_slots)
+            .filter_map(|slot| self.slots.get(*slot))
+            .filter(|entry| !entry.usage.has_no_users())
+            .filter_map(|entry| entry.slot.blocking_error())
+            .find(|error| error.recovers_at().is_none())?;
+        Some(waiter.backend.wrap_error(now, Arc::clone(error)))
     }
 
     /// Fails all waiters with `error`. If `only_backend` is set, fails just the waiters of that

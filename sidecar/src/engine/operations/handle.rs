@@ -11,7 +11,7 @@ use std::{
 };
 
 use futures::future::LocalBoxFuture;
-use pawl_lock::slot::WaiterId;
+use pawl_lock::{Key, slot::WaiterId};
 
 use super::grant::ClaimedGrant;
 use crate::engine::{Engine, EngineError, LeaseId, state::waiters::AcquireResult};
@@ -45,12 +45,14 @@ pub struct WaiterHandle {
 pub(crate) enum HandleState {
     /// An ordinary acquire, with its waiter and the `minHold` to apply to its lease.
     Queued(WaiterId, Duration),
-    /// The acquire of a [`once`](super::once) run or of a [`permit`](super::permit), with the
-    /// future that performs its steps, and its place in a queue as soon as it has one.
-    Composed(
-        LocalBoxFuture<'static, AcquireResult>,
-        Rc<Cell<Option<QueuePlace>>>,
-    ),
+    /// The acquire of a [`once`](super::once) run or of a [`permit`](super::permit).
+    Composed {
+        steps: LocalBoxFuture<'static, AcquireResult>,
+        /// Its place in a queue, as soon as it has one.
+        place: Rc<Cell<Option<QueuePlace>>>,
+        /// The keys of the permits, on which it depends wherever it is queued.
+        permits: Box<[Key]>,
+    },
     /// An ordinary acquire whose grant is being renewed before it is returned.
     Refreshing(LocalBoxFuture<'static, AcquireResult>),
     /// The result has been returned.
@@ -86,7 +88,7 @@ impl WaiterHandle {
                 waiter: *waiter,
                 is_behind_holder: false,
             }),
-            HandleState::Composed(_, place) => place.get(),
+            HandleState::Composed { place, .. } => place.get(),
             HandleState::Refreshing(_) | HandleState::Finished => None,
         }
     }
@@ -105,9 +107,13 @@ impl WaiterHandle {
     /// The waiter stays queued, and the calls are retried.
     pub fn blocking_error(&self) -> Option<EngineError> {
         let now = self.engine.clock().now();
+        let permits = match &self.state {
+            HandleState::Composed { permits, .. } => &permits[..],
+            _ => &[],
+        };
         self.engine
             .state()
-            .blocking_error(now, self.place()?.waiter)
+            .blocking_error(now, self.place()?.waiter, permits)
     }
 }
 
@@ -117,7 +123,7 @@ impl Future for WaiterHandle {
     fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
         let (id, min_hold) = match &mut self.state {
             HandleState::Queued(id, min_hold) => (*id, *min_hold),
-            HandleState::Composed(steps, _) | HandleState::Refreshing(steps) => {
+            HandleState::Composed { steps, .. } | HandleState::Refreshing(steps) => {
                 return steps.as_mut().poll(cx);
             }
             HandleState::Finished => unreachable!("a future must not be polled after completion"),

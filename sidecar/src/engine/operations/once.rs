@@ -54,7 +54,11 @@ impl Engine {
 
         Ok(WaiterHandle::new(
             self.clone(),
-            HandleState::Composed(Box::pin(steps), place),
+            HandleState::Composed {
+                steps: Box::pin(steps),
+                place,
+                permits: Box::default(),
+            },
         ))
     }
 

@@ -111,7 +111,11 @@ impl Engine {
             is_counted: false,
         };
 
-        let state = HandleState::Composed(Box::pin(acquire.run()), place);
+        let state = HandleState::Composed {
+            permits: acquire.keys.permits[..].into(),
+            steps: Box::pin(acquire.run()),
+            place,
+        };
         Ok(WaiterHandle::new(self.clone(), state))
     }
 }
