@@ -14,7 +14,10 @@
 //!   replaced after that check, its successor is delivered through the same ConfigMap, so one of
 //!   the two writes conflicts.
 
-use k8s_openapi::api::core::v1::{ConfigMap, ObjectReference};
+use k8s_openapi::{
+    api::core::v1::{ConfigMap, ObjectReference},
+    apimachinery::pkg::apis::meta::v1::ManagedFieldsEntry,
+};
 use kube::{
     Api, Client, ResourceExt as _,
     api::{DeleteParams, Patch, Preconditions},
@@ -39,7 +42,7 @@ use crate::{
 /// Writes ConfigMaps, statuses, pod annotations and events to the API server.
 pub(super) struct ApiWriter {
     client: Client,
-    recorder: Recorder,
+    reporter: Reporter,
 }
 
 /// The policy that a write is based on. The write is made only if the API server still has the same
@@ -110,8 +113,7 @@ impl ApiWriter {
             controller: FIELD_MANAGER.to_owned(),
             instance: Some(instance.to_owned()),
         };
-        let recorder = Recorder::new(client.clone(), reporter);
-        Self { client, recorder }
+        Self { client, reporter }
     }
 
     /// Reads a ConfigMap directly from the API server, bypassing the cache.
@@ -151,9 +153,17 @@ impl ApiWriter {
         let mut map = desired.clone();
         map.metadata.uid = stored.metadata.uid;
         map.metadata.resource_version = stored.metadata.resource_version;
-        let name = map.name_any();
-        call_api("updating the ConfigMap", api.replace(&name, &params, &map)).await?;
-        Ok(())
+        // This clears the field, which a tenant can fill so that every update is slow.
+        map.metadata.managed_fields = Some(vec![ManagedFieldsEntry::default()]);
+
+        let body = serde_json::to_vec(&map).expect("a ConfigMap can be serialized");
+        let request =
+            requests::<ConfigMap>(Some(expected.namespace)).replace(&map.name_any(), &params, body);
+        call_api(
+            "updating the ConfigMap",
+            response::write(&self.client, request),
+        )
+        .await
     }
 
     /// Deletes the ConfigMap `stored`, unless it has changed since it was read.
@@ -238,7 +248,10 @@ impl ApiWriter {
     /// Publishes Kubernetes events about an object. Failures are only logged.
     pub(super) async fn publish_events(&self, object: &ObjectReference, events: Vec<Event>) {
         for event in events {
-            if let Err(error) = call(self.recorder.publish(&event, object)).await {
+            // A recorder that has seen the event before would patch it, and parse whatever a tenant
+            // has added to it since.
+            let recorder = Recorder::new(self.client.clone(), self.reporter.clone());
+            if let Err(error) = call(recorder.publish(&event, object)).await {
                 let (kind, name) = (object.kind.as_deref(), object.name.as_deref());
                 tracing::warn!(%error, reason = event.reason, kind, name, "failed to publish an event");
             }

@@ -11,7 +11,7 @@ use kube::{
     Api,
     api::{Patch, PatchParams, PostParams},
 };
-use pawl_e2e::server::certs::client_config_trusting;
+use pawl_e2e::{server::certs::client_config_trusting, wait::wait_for};
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -199,4 +199,48 @@ async fn under_all_attacks_at_once_memory_is_bounded_and_a_pod_is_admitted() {
     );
     assert!(peak < MEMORY_LIMIT_KIB, "{peak} KiB");
     assert!(latency < Duration::from_secs(1), "{latencies:?}");
+}
+
+/// The admission policy cannot protect `managedFields`, because the garbage collector changes it.
+#[tokio::test]
+#[ignore = "the API server takes seconds for such a ConfigMap"]
+async fn a_tenants_managed_fields_do_not_reach_the_operators_memory() {
+    let harness = OperatorHarness::new().await;
+    harness.server.create_namespace("shop").await;
+    let operator = harness.start_serving_operator().await;
+    let deliver = async |ttl: &str| {
+        let spec = json!({"backend": {"memory": {}}, "lease": {"ttl": ttl}});
+        harness.apply_policy("shop", "jobs", &spec).await;
+        let maps: Api<ConfigMap> = Api::namespaced(harness.client.clone(), "shop");
+        wait_for("the policy to be delivered")
+            .until(async || {
+                let map = maps.get_opt("pawl-policy-jobs").await.unwrap();
+                json!(map.and_then(|map| map.data))
+                    .to_string()
+                    .contains(ttl)
+            })
+            .await;
+        maps
+    };
+    let maps = deliver("11s").await;
+
+    let nested = (0..10).fold(json!({}), |inner, _| json!({"f:": inner}));
+    let fields: serde_json::Map<_, _> = (0..7000)
+        .map(|n| (format!("f:{n}"), nested.clone()))
+        .collect();
+    let entry = json!({
+        "manager": "tenant", "operation": "Update", "apiVersion": "v1",
+        "fieldsType": "FieldsV1", "fieldsV1": fields,
+    });
+    let patch = Patch::Merge(json!({"metadata": {"managedFields": [entry]}}));
+    maps.patch("pawl-policy-jobs", &PatchParams::default(), &patch)
+        .await
+        .unwrap();
+
+    let before = peak_resident_kib(&operator);
+    deliver("12s").await;
+    deliver("13s").await;
+
+    let growth = peak_resident_kib(&operator) - before;
+    assert!(growth < 16 * 1024, "{growth} KiB");
 }
