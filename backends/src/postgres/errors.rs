@@ -67,6 +67,12 @@ pub(super) enum PostgresError {
         /// What the role owns or may do.
         right: String,
     },
+    /// A table of the schema has a trigger that Pawl did not create.
+    #[error(
+        "the schema \"{schema}\" is not trusted, because its tables have the unknown trigger {trigger}, which would run as \
+         the sidecar's login: drop that trigger"
+    )]
+    UnknownTrigger { schema: String, trigger: String },
     /// The installed schema has a version that this sidecar does not support.
     #[error(
         "the schema \"{schema}\" has version {version}, and this sidecar knows version {supported} alone: give the sidecar the \
@@ -134,6 +140,7 @@ impl PostgresError {
             | Self::MissingUser
             | Self::SchemaMissing { .. }
             | Self::UntrustedSchema { .. }
+            | Self::UnknownTrigger { .. }
             | Self::SchemaShared { .. }
             | Self::SchemaVersionMismatch { .. } => ErrorCategory::Config,
             Self::TlsFiles(_) => ErrorCategory::Tls,
@@ -203,7 +210,9 @@ impl PostgresError {
             Self::SchemaMissing { .. } | Self::SchemaShared { .. } => {
                 Some(status_reasons::SCHEMA_MISSING)
             }
-            Self::UntrustedSchema { .. } => Some(status_reasons::SCHEMA_UNTRUSTED),
+            Self::UntrustedSchema { .. } | Self::UnknownTrigger { .. } => {
+                Some(status_reasons::SCHEMA_UNTRUSTED)
+            }
             Self::SchemaVersionMismatch { .. } => Some(status_reasons::VERSION_UNSUPPORTED),
             Self::Unsafe(finding) => Some(finding.reason),
             Self::Cluster(ClusterError::NoPrimary) => None,

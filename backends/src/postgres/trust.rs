@@ -16,6 +16,9 @@ use super::{
 /// Selects a role that is not trusted but controls code in the schema, and what it controls. This
 /// reads only the catalog. It finds the schema's objects through `pg_depend`, which has an index for
 /// that.
+///
+/// A trigger has no owner, and its condition can hide any call in a string. So a trigger that is not
+/// one of Pawl's own is selected without a role.
 const UNTRUSTED_ROLE_SQL: &str = "
     WITH trusted AS (
       SELECT r.oid FROM pg_roles r, pg_database d
@@ -56,13 +59,14 @@ const UNTRUSTED_ROLE_SQL: &str = "
       SELECT t.typowner, 'owns its type ' || t.typname FROM objects o JOIN pg_type t ON t.oid = o.objid
       WHERE o.classid = 'pg_type'::regclass
       UNION ALL
-      SELECT p.proowner, 'owns a function that the trigger ' || g.tgname || ' calls'
-      FROM tables t JOIN pg_trigger g ON g.tgrelid = t.oid
-      JOIN pg_depend d ON d.classid = 'pg_trigger'::regclass AND d.objid = g.oid
-      JOIN pg_proc p ON d.refclassid = 'pg_proc'::regclass AND p.oid = d.refobjid
+      SELECT NULL, g.tgname FROM tables t JOIN pg_trigger g ON g.tgrelid = t.oid
+      WHERE NOT g.tgisinternal AND NOT (
+        (('pg_proc'::regclass::oid, g.tgfoid) IN (SELECT classid, objid FROM objects))
+        AND (g.tgqual IS NULL OR pg_get_triggerdef(g.oid) ~ ('^CREATE TRIGGER deleted AFTER DELETE ON [^ ]+ '
+          'FOR EACH ROW WHEN [(]+old.heartbeat IS NOT NULL[)]+ EXECUTE FUNCTION [^ ]+$')))
     )
     SELECT CASE holder WHEN 0 THEN 'PUBLIC' ELSE pg_get_userbyid(holder) END, description
-    FROM rights WHERE holder NOT IN (SELECT oid FROM trusted) LIMIT 1";
+    FROM rights WHERE holder IS NULL OR holder NOT IN (SELECT oid FROM trusted) LIMIT 1";
 
 /// Switches to a trusted role whose rights the login inherits, and that may create the schema's
 /// objects. Prefers a role that the policy names to the database's owner. A superuser is a member
@@ -88,10 +92,18 @@ pub(super) async fn check(client: &Client, config: &PostgresConfig) -> Result<()
         return Ok(());
     };
 
-    Err(PostgresError::UntrustedSchema {
-        schema: config.schema.as_str().to_owned(),
-        role: sanitize_message(&row.get::<String>(0)?),
-        right: sanitize_message(&row.get::<String>(1)?),
+    let schema = config.schema.as_str().to_owned();
+    let description = sanitize_message(&row.get::<String>(1)?);
+    Err(match row.optional::<String>(0)? {
+        Some(role) => PostgresError::UntrustedSchema {
+            schema,
+            role: sanitize_message(&role),
+            right: description,
+        },
+        None => PostgresError::UnknownTrigger {
+            schema,
+            trigger: description,
+        },
     })
 }
 

@@ -96,7 +96,13 @@ async fn every_way_to_put_code_into_the_schema_is_refused() {
             "CREATE TRIGGER left_behind BEFORE UPDATE ON pawl.locks FOR EACH ROW WHEN (public.steal())
              EXECUTE FUNCTION suppress_redundant_updates_trigger()",
             "DROP TRIGGER left_behind ON pawl.locks",
-            "thief owns a function that the trigger left_behind calls",
+            "the unknown trigger left_behind",
+        ),
+        (
+            "CREATE OR REPLACE TRIGGER deleted AFTER DELETE ON pawl.locks FOR EACH ROW
+             WHEN (query_to_xml('SELECT public.steal()', true, true, '') IS NULL) EXECUTE FUNCTION pawl.stop_heartbeat()",
+            "DROP TRIGGER deleted ON pawl.locks",
+            "the unknown trigger deleted",
         ),
     ] {
         server.sql(change);
