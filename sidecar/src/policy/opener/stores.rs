@@ -159,9 +159,10 @@ fn identity_hosts(
         });
     }
 
+    let (scheme, _) = spec.url.split_once("://").unwrap_or_default();
     Ok(Some(IdentityHosts {
         listed: cloud_identity_hosts.clone(),
-        allows_providers: tls.ca_secret_ref.is_none(),
+        provider: tls.ca_secret_ref.is_none().then(|| scheme.to_owned()),
     }))
 }
 

@@ -17,9 +17,9 @@ const HTTPS_PORT_SUFFIX: &str = ":443";
 pub struct IdentityHosts {
     /// Exact hosts, each with its port unless that is 443.
     pub listed: Vec<String>,
-    /// Whether the storage hosts of S3 and Google are allowed too. They must not be if the policy
-    /// chooses the certificate authorities.
-    pub allows_providers: bool,
+    /// The scheme of the bucket's URL, such as `s3`, if the storage hosts of that provider are
+    /// allowed too. They must not be if the policy chooses the certificate authorities.
+    pub provider: Option<String>,
 }
 
 impl IdentityHosts {
@@ -27,15 +27,18 @@ impl IdentityHosts {
     pub(super) fn check(&self, url: &Uri) -> Result<(), BackendError> {
         let host = normalize(url.authority().map_or("", |authority| authority.as_str()));
         let is_allowed = self.listed.iter().any(|listed| normalize(listed) == host)
-            || (self.allows_providers && is_provider(&host));
+            || self
+                .provider
+                .as_deref()
+                .is_some_and(|it| provider_of(&host) == Some(it));
 
         let problem = if url.scheme() != Some(&Scheme::HTTPS) {
             "only over HTTPS"
         } else if is_allowed {
             return Ok(());
-        } else if self.allows_providers {
-            "only to S3, to Google Cloud Storage, and to the hosts in the chart's value \
-             sidecar.cloudIdentityHosts"
+        } else if self.provider.is_some() {
+            "only to S3 for s3://, to Google Cloud Storage for gs://, and to the hosts in the \
+             chart's value sidecar.cloudIdentityHosts"
         } else {
             "only to the hosts in the chart's value sidecar.cloudIdentityHosts, because the policy \
              sets tls.caSecretRef"
@@ -59,22 +62,23 @@ fn normalize(authority: &str) -> String {
     host.replace(".:", ":").to_ascii_lowercase()
 }
 
-/// Returns whether `host` is the storage service of Google, or one of the
+/// Returns `gs` if `host` is the storage service of Google, and `s3` if it is one of the
 /// [endpoints of S3](https://docs.aws.amazon.com/general/latest/gr/s3.html). Other names in the
 /// providers' domains can belong to any of their customers, as every Azure account does.
-fn is_provider(host: &str) -> bool {
+fn provider_of(host: &str) -> Option<&'static str> {
     let Some(service) = [".amazonaws.com", ".amazonaws.com.cn"]
         .iter()
         .find_map(|domain| host.strip_suffix(domain))
     else {
-        return host == GOOGLE_HOST;
+        return (host == GOOGLE_HOST).then_some("gs");
     };
 
-    match service.split('.').collect::<Vec<_>>()[..] {
+    let is_s3 = match service.split('.').collect::<Vec<_>>()[..] {
         ["s3"] => true,
         ["s3" | "s3-fips", region] | ["s3" | "s3-fips", "dualstack", region] => is_region(region),
         _ => false,
-    }
+    };
+    is_s3.then_some("s3")
 }
 
 /// Returns whether `name` has the form of an AWS region, such as `us-gov-west-1`. A name such as
@@ -101,12 +105,11 @@ mod tests {
     fn the_identity_goes_only_to_exact_hosts_over_https() {
         let mut hosts = IdentityHosts {
             listed: vec!["acme.blob.core.windows.net".into(), "MinIO:9000".into()],
-            allows_providers: true,
+            provider: Some("s3".into()),
         };
         let allows = |hosts: &IdentityHosts, url: &str| hosts.check(&url.parse().unwrap()).is_ok();
 
         for url in [
-            "https://storage.googleapis.com/locks/a",
             "https://s3.amazonaws.com/locks",
             "https://S3.eu-west-1.amazonaws.com.:443/locks",
             "https://s3-fips.dualstack.us-gov-west-1.amazonaws.com/locks",
@@ -118,15 +121,15 @@ mod tests {
         }
 
         for url in [
-            "http://storage.googleapis.com/locks",
+            "http://s3.amazonaws.com/locks",
             "http://minio:9000/locks",
             "https://minio/locks",
             "https://minio:9001/locks",
-            "https://storage.googleapis.com:8443/locks",
-            "https://storage.googleapis.com.thief.example/locks",
-            "https://storage.googleapis.com@thief.example/locks",
-            "https://thief.example/storage.googleapis.com",
-            "https://thief.storage.googleapis.com/locks",
+            "https://storage.googleapis.com/locks",
+            "https://s3.amazonaws.com:8443/locks",
+            "https://s3.amazonaws.com.thief.example/locks",
+            "https://s3.amazonaws.com@thief.example/locks",
+            "https://thief.example/s3.amazonaws.com",
             "https://thief.blob.core.windows.net/locks",
             "https://thief.execute-api.eu-west-1.amazonaws.com/locks",
             "https://s3.thief.elb.amazonaws.com/locks",
@@ -137,7 +140,12 @@ mod tests {
             assert!(!allows(&hosts, url), "{url}");
         }
 
-        hosts.allows_providers = false;
+        hosts.provider = Some("gs".into());
+        assert!(allows(&hosts, "https://storage.googleapis.com/locks/a"));
+        assert!(!allows(&hosts, "https://thief.storage.googleapis.com/a"));
+        assert!(!allows(&hosts, "https://s3.amazonaws.com/locks"));
+
+        hosts.provider = None;
         assert!(!allows(&hosts, "https://storage.googleapis.com/locks"));
         assert!(allows(&hosts, "https://minio:9000/locks"));
     }
