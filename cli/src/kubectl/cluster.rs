@@ -167,7 +167,9 @@ impl PodList {
 fn escape(text: &str) -> String {
     let mut escaped = String::with_capacity(text.len());
     for character in text.chars() {
-        if character.is_control() {
+        // These ranges have the line separators and the controls for the direction of text.
+        let is_layout = matches!(character, '\u{2028}'..='\u{202e}' | '\u{2066}'..='\u{2069}');
+        if character.is_control() || is_layout {
             escaped.extend(character.escape_default());
         } else {
             escaped.push(character);

@@ -8,8 +8,9 @@ use std::{
 
 use serde_json::{Value, json};
 
-/// Sets the terminal's title, starts a control sequence in both forms, and forges a line.
-const ATTACK: &str = "\x1b]0;owned\x07\x1b[2J\u{9b}2J\rforged";
+/// Sets the terminal's title, starts a control sequence in both forms, forges a line, and reverses
+/// the text.
+const ATTACK: &str = "\x1b]0;owned\x07\x1b[2J\u{9b}2J\rforged\u{202e}";
 
 fn pod(name: &str) -> Value {
     json!({
@@ -95,7 +96,10 @@ esac"#,
             let text = String::from_utf8(stream).unwrap();
             assert!(text.contains("owned"), "{arguments}: {text:?}");
             let has_control = text.chars().any(|it| it.is_control() && it != '\n');
-            assert!(!has_control, "{arguments}: {text:?}");
+            assert!(
+                !has_control && !text.contains('\u{202e}'),
+                "{arguments}: {text:?}"
+            );
         }
     }
 }
