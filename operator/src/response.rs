@@ -7,6 +7,7 @@
 use std::{io, pin::pin};
 
 use futures::{AsyncBufReadExt as _, AsyncReadExt as _};
+use http_body_util::Limited;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use kube::{Client, Resource, api::GetParams, core::Request};
 use serde::{Deserialize, Deserializer, de::DeserializeOwned};
@@ -92,6 +93,20 @@ pub(crate) async fn write(client: &Client, request: BuiltRequest) -> kube::Resul
 
     let drained = futures::io::copy_buf(body, &mut futures::io::sink()).await;
     drained.map(drop).map_err(kube::Error::ReadEvents)
+}
+
+/// Returns a client that fails a call whose response exceeds [`BUFFER_BYTES`]. It is for the parts of
+/// kube that parse responses themselves.
+pub(crate) fn limited_client(client: Client) -> Client {
+    let namespace = client.default_namespace().to_owned();
+    let service = tower::service_fn(move |request| {
+        let client = client.clone();
+        async move {
+            let response = client.send(request).await?;
+            Ok::<_, kube::Error>(response.map(|body| Limited::new(body, BUFFER_BYTES)))
+        }
+    });
+    Client::new(service, namespace)
 }
 
 /// The metadata of an object, without the fields whose size has no limit. `L`, `A` and `O` parse

@@ -42,7 +42,7 @@ use crate::{
 /// Writes ConfigMaps, statuses, pod annotations and events to the API server.
 pub(super) struct ApiWriter {
     client: Client,
-    reporter: Reporter,
+    recorder: Recorder,
 }
 
 /// The policy that a write is based on. The write is made only if the API server still has the same
@@ -113,7 +113,9 @@ impl ApiWriter {
             controller: FIELD_MANAGER.to_owned(),
             instance: Some(instance.to_owned()),
         };
-        Self { client, reporter }
+        // The response to a repeated event has whatever a tenant has added to that event.
+        let recorder = Recorder::new(response::limited_client(client.clone()), reporter);
+        Self { client, recorder }
     }
 
     /// Reads a ConfigMap directly from the API server, bypassing the cache.
@@ -248,10 +250,7 @@ impl ApiWriter {
     /// Publishes Kubernetes events about an object. Failures are only logged.
     pub(super) async fn publish_events(&self, object: &ObjectReference, events: Vec<Event>) {
         for event in events {
-            // A recorder that has seen the event before would patch it, and parse whatever a tenant
-            // has added to it since.
-            let recorder = Recorder::new(self.client.clone(), self.reporter.clone());
-            if let Err(error) = call(recorder.publish(&event, object)).await {
+            if let Err(error) = call(self.recorder.publish(&event, object)).await {
                 let (kind, name) = (object.kind.as_deref(), object.name.as_deref());
                 tracing::warn!(%error, reason = event.reason, kind, name, "failed to publish an event");
             }

@@ -11,7 +11,7 @@ use kube::{
     Api,
     api::{Patch, PatchParams, PostParams},
 };
-use pawl_e2e::{server::certs::client_config_trusting, wait::wait_for};
+use pawl_e2e::{harness::wait_for, server::certs::client_config_trusting};
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
