@@ -216,7 +216,8 @@ fn a_wrong_clock_does_not_make_a_live_holder_seem_dead() {
     let fixture = CliFixture::new(&backend);
     let skewed = SkewedReplica::new(&backend, 2, 120);
     let _sidecar = fixture.start_sidecar(&[]);
-    let (mut holder, _) = fixture.start_holder("--ttl 2s k", "");
+    // The estimate of the server's clock can be off by two seconds and a round trip.
+    let (mut holder, _) = fixture.start_holder("--ttl 5s k", "");
 
     skewed.fixture.run("-n k", "true").assert_exit(EXIT_BUSY);
 
