@@ -159,11 +159,9 @@ async fn tls_works_with_passwords_and_certificates() {
 
     grant_documented_rights(&server, "pawl", "robot");
     let robot = authority.client_config(Some(&authority.issue(&["robot"])));
-    assert_locking_works(with_tls(
-        as_user(config_at(&url, PostgresMode::Advisory), "robot", ""),
-        robot,
-    ))
-    .await;
+    let mut config = as_user(config_at(&url, PostgresMode::Advisory), "robot", "");
+    config.trusted_roles = vec!["app".to_owned()];
+    assert_locking_works(with_tls(config, robot)).await;
 
     // The server refuses a client without its certificate, and a client that uses plain text.
     expect_acquire_error(
