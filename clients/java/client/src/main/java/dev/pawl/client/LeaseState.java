@@ -223,7 +223,7 @@ final class LeaseState {
       LOG.log(DEBUG, () -> "released " + describeKeys());
     }
 
-    Optional<String> failure = release.join();
+    Optional<String> failure = Threads.join(release);
     if (loss != null) {
       throw lostError();
     }

@@ -60,7 +60,7 @@ final class Term {
       return result.join();
     } catch (InterruptedException interrupt) {
       thread.interrupt();
-      Optional.ofNullable(result.join()).ifPresent(interrupt::addSuppressed);
+      Optional.ofNullable(Threads.join(result)).ifPresent(interrupt::addSuppressed);
       throw interrupt;
     }
   }

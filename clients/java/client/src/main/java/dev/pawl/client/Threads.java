@@ -5,14 +5,16 @@ import static java.util.concurrent.TimeUnit.SECONDS;
 
 import java.time.Duration;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.ExecutionException;
+import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.Executor;
+import java.util.concurrent.ForkJoinPool;
+import java.util.concurrent.ForkJoinPool.ManagedBlocker;
 import java.util.concurrent.Future;
 import java.util.concurrent.LinkedBlockingQueue;
+import java.util.concurrent.RejectedExecutionException;
 import java.util.concurrent.ScheduledThreadPoolExecutor;
 import java.util.concurrent.ThreadFactory;
 import java.util.concurrent.ThreadPoolExecutor;
-import java.util.concurrent.TimeoutException;
 
 /** The threads that all clients share. They are daemons, start on demand, and end when idle. */
 final class Threads {
@@ -47,7 +49,7 @@ final class Threads {
   }
 
   /** Returns whether a future completes in time. An interrupt is kept for the caller. */
-  static boolean awaitUninterruptibly(Future<?> future, Duration timeout) {
+  static boolean awaitUninterruptibly(CompletableFuture<?> future, Duration timeout) {
     Moment giveUpAt = Moment.after(timeout);
     boolean wasInterrupted = false;
 
@@ -65,13 +67,44 @@ final class Threads {
     return future.isDone();
   }
 
-  /** Returns whether a future completes in time, with a result or an error. */
-  static boolean await(Future<?> future, Duration timeout) throws InterruptedException {
-    try {
-      future.get(timeout.toNanos(), NANOSECONDS);
+  /** Waits for the result of a future that cannot fail. An interrupt is kept for the caller. */
+  static <T> T join(CompletableFuture<T> future) {
+    awaitUninterruptibly(future, Durations.MAX);
+    return future.join();
+  }
+
+  /**
+   * Returns whether a future completes in time, with a result or an error.
+   *
+   * <p>The future's own methods must not do the waiting. In a {@link ForkJoinPool}, they run other
+   * tasks on the caller's stack, and such a task may wait for the key that the caller is granted.
+   */
+  static boolean await(CompletableFuture<?> future, Duration timeout) throws InterruptedException {
+    if (future.isDone()) {
       return true;
-    } catch (ExecutionException | TimeoutException e) {
-      return future.isDone();
+    }
+
+    var blocker = new Blocker(new CountDownLatch(1), Moment.after(timeout));
+    var unused = future.whenComplete((result, error) -> blocker.latch().countDown());
+    try {
+      ForkJoinPool.managedBlock(blocker);
+    } catch (RejectedExecutionException noSpareWorker) {
+      blocker.block();
+    }
+    return future.isDone();
+  }
+
+  /** Lets a pool replace a worker that waits, because the holder's work may need a worker too. */
+  private record Blocker(CountDownLatch latch, Moment giveUpAt) implements ManagedBlocker {
+    @Override
+    public boolean block() throws InterruptedException {
+      var unused = latch.await(giveUpAt.remaining().toNanos(), NANOSECONDS);
+      return true;
+    }
+
+    @Override
+    public boolean isReleasable() {
+      return latch.getCount() == 0;
     }
   }
 

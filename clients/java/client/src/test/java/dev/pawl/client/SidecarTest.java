@@ -1,5 +1,7 @@
 package dev.pawl.client;
 
+import static java.util.concurrent.CompletableFuture.supplyAsync;
+import static java.util.concurrent.TimeUnit.SECONDS;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
@@ -11,6 +13,12 @@ import java.net.ProxySelector;
 import java.net.Socket;
 import java.nio.file.Path;
 import java.time.Duration;
+import java.util.List;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.CountDownLatch;
+import java.util.concurrent.ForkJoinPool;
+import java.util.function.Supplier;
+import java.util.stream.Stream;
 import org.junit.jupiter.api.AfterAll;
 import org.junit.jupiter.api.BeforeAll;
 import org.junit.jupiter.api.Test;
@@ -43,6 +51,41 @@ class SidecarTest {
     assertThat(Thread.interrupted()).isFalse();
     LockOptions options = LockOptions.defaults().withOccurrence("today").withWait(Duration.ZERO);
     assertThat(pawl.once("job", options, lease -> {})).isTrue();
+  }
+
+  @Test
+  void aPoolWorkerThatWaitsRunsNoOtherTask() throws Exception {
+    var pool = new ForkJoinPool(3);
+    Supplier<Long> deposit = () -> tokenOf("account");
+
+    // Tasks that a worker submits go to its own queue.
+    List<CompletableFuture<Long>> tokens =
+        pool.submit(() -> Stream.generate(() -> supplyAsync(deposit, pool)).limit(8).toList())
+            .get();
+    for (CompletableFuture<Long> token : tokens) {
+      assertThat(token.get(30, SECONDS)).isPositive();
+    }
+    pool.shutdown();
+  }
+
+  @Test
+  void aPoolWorkerThatWaitsIsReplaced() throws Exception {
+    var pool = new ForkJoinPool(1);
+    var isWaiting = new CountDownLatch(1);
+    Supplier<Long> waiter =
+        () -> {
+          isWaiting.countDown();
+          return tokenOf("replaced");
+        };
+
+    Lease lease = pawl.lock("replaced");
+    CompletableFuture<Long> next = supplyAsync(waiter, pool);
+    try (lease) {
+      isWaiting.await();
+      assertThat(supplyAsync(lease::isHeld, pool).get(30, SECONDS)).isTrue();
+    }
+    assertThat(next.get(30, SECONDS)).isGreaterThan(lease.token());
+    pool.shutdown();
   }
 
   @Test
@@ -86,6 +129,14 @@ class SidecarTest {
       assertThatThrownBy(() -> pawl.lock("collected", Duration.ofMillis(500)))
           .isInstanceOf(HeldException.class);
       lease.check();
+    }
+  }
+
+  private static long tokenOf(String key) {
+    try {
+      return pawl.withLock(key, Lease::token);
+    } catch (InterruptedException e) {
+      throw new IllegalStateException(e);
     }
   }
 
