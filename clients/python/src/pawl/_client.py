@@ -66,8 +66,8 @@ class Lease(BaseLease):
         It takes at most about 2 s, and ends at most 0.5 s after the deadline. Another call, even a
         concurrent one, has the same result.
 
-        A signal handler may call it. If the handler has interrupted another call of this lease, it
-        reports only a loss that is already known, and the key is freed after the handler has ended.
+        A signal handler or a finalizer may call it. If that has interrupted this library, it may
+        report only a loss that is already known, and free the key in the background.
 
         Raises:
             Lost: The lease was lost before this call, so the end of the work was not protected.

@@ -12,7 +12,7 @@ from ._clock import now, time_until
 from ._errors import PawlError
 from ._io import BlockingIo, block_on, run_blocking
 from ._lease import LeaseState
-from ._sync import Mutex, start_soon
+from ._sync import Mutex, is_inside_mutex, start_soon
 from ._watcher import Watch
 
 
@@ -51,16 +51,20 @@ class BlockingDriver:
 
     def release(self, *, done: bool = False) -> None:
         """Releases the lease. If a signal handler raises meanwhile, the caller must repeat this."""
-        if self.state.is_inherited():
+        if self.state.is_inherited() or self.state.is_closed:
             return
 
-        # A signal handler cannot wait for the release or the poll that it has interrupted.
+        # A signal handler or a finalizer must not wait while the interrupted code has a mutex.
+        # Only `once` marks, with a lease that the interrupted code cannot be using.
         if self._release_mutex.is_entered():
-            self.state.begin_release()
-        elif self.state.is_reentered():
-            self.state.begin_release()
-            # The handler may end the process, which waits only for a thread that has started.
-            self._new_release_thread().start()
+            self.state.begin_release(may_wait=False)
+        elif is_inside_mutex() and not done:
+            self.state.begin_release(may_wait=False)
+            if threading.get_ident() == threading.main_thread().ident:
+                # A handler may end the process, which waits only for a thread that has started.
+                self._new_release_thread().start()
+            else:
+                self._release_in_background()
         else:
             # A concurrent call waits for the first one, whose response may report a loss.
             self._release_mutex.run(lambda: self._send_release(done))

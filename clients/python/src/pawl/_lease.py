@@ -154,15 +154,18 @@ class LeaseState:
         return self._pid != os.getpid()
 
     def is_reentered(self) -> bool:
-        """Returns whether the caller is a signal handler that has interrupted a call of this state.
+        """Returns whether a signal handler or a finalizer has interrupted a call of this state.
 
-        The stream cannot be used until that handler has returned.
+        The stream cannot be used until that has returned.
         """
         return self._mutex.is_entered()
 
-    def begin_release(self) -> None:
+    def begin_release(self, *, may_wait: bool = True) -> None:
         """Records that the work has ended. Only the process that owns the lease may call it."""
-        self._refresh()
+        if may_wait:
+            self._refresh()
+        else:
+            self._detect_loss(now())
         self._is_released = True
         self._notify()
 

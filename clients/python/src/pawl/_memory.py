@@ -8,7 +8,6 @@ from __future__ import annotations
 import itertools
 import math
 import secrets
-import threading
 import unicodedata
 from collections import deque
 from collections.abc import Iterator
@@ -18,6 +17,7 @@ from ._clock import now
 from ._errors import AlreadyDone, Held, Holder, Invalid, Lost, Unavailable
 from ._io import Io
 from ._request import MAX_SECONDS, AcquireRequest, to_millis
+from ._sync import Mutex
 from ._transport import Ended, Event, Extended, Granted, Refused, ReleaseKind
 
 DEFAULT_TTL = 10.0
@@ -62,7 +62,7 @@ class MemoryTransport:
     """The state of a test double. Except for those of `Transport`, its methods need the mutex."""
 
     def __init__(self) -> None:
-        self.mutex = threading.Lock()
+        self.mutex = Mutex()
         self.claims: list[Claim] = []
         self.streams: dict[str, MemoryStream] = {}
         self.marks: dict[tuple[str, str, str | None], float] = {}
@@ -72,14 +72,14 @@ class MemoryTransport:
     async def open(self, io: Io, request: AcquireRequest) -> MemoryStream:
         _check_request(request)
 
-        with self.mutex:
+        with self.mutex.hold():
             stream = MemoryStream(self, request)
             self.claims.append(stream.claim)
             self.streams[stream.lease_id] = stream
         return stream
 
     async def release(self, io: Io, lease_id: str, kind: ReleaseKind, give_up_at: float) -> None:
-        with self.mutex:
+        with self.mutex.hold():
             if stream := self.streams.get(lease_id):
                 stream.release(done=kind is ReleaseKind.MARK)
 
@@ -145,7 +145,11 @@ class MemoryStream:
         return now()
 
     def next_event(self) -> Event | None:
-        with self._transport.mutex:
+        # A signal handler or a finalizer may check a lease.
+        if self._transport.mutex.is_entered():
+            return None
+
+        with self._transport.mutex.hold():
             if not self.has_ended:
                 if self.claim.tokens:
                     self._advance_lease()
@@ -158,7 +162,7 @@ class MemoryStream:
         return True
 
     def close(self) -> None:
-        with self._transport.mutex:
+        with self._transport.mutex.hold():
             self._end(Ended("disconnected", "the stream was closed"))
             self._transport.streams.pop(self.lease_id, None)
 

@@ -1,14 +1,17 @@
-"""Synchronization that is safe in a signal handler.
+"""Synchronization that is safe in a signal handler and in a finalizer.
 
 A handler runs on the main thread, between any two of its steps. It would wait forever for a lock
-that the interrupted code holds, and a re-entrant lock would show it a half-finished update.
+that the interrupted code holds, and a re-entrant lock would show it a half-finished update. The
+garbage collector runs finalizers in the same way, but on any thread.
 """
 
 from __future__ import annotations
 
 import _thread
+import contextlib
+import os
 import threading
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import TypeVar
 
 T = TypeVar("T")
@@ -19,15 +22,14 @@ class Busy(Exception):
 
 
 class Mutex:
-    """A mutex that can tell a signal handler not to wait for it."""
+    """A mutex that can tell a signal handler or a finalizer not to wait for it."""
 
     def __init__(self) -> None:
         self._lock = threading.Lock()
-        self._threads: set[int] = set()
 
     def is_entered(self) -> bool:
-        """Returns whether this thread is inside `run`, which it then must not call again."""
-        return threading.get_ident() in self._threads
+        """Returns whether this thread has or awaits the mutex, and so must not take it again."""
+        return self in _entered.get(_current_thread(), ())
 
     def run(self, action: Callable[[], T]) -> T:
         """Calls `action` under the mutex.
@@ -35,22 +37,56 @@ class Mutex:
         This is not a context manager, because a handler that raises inside `__enter__` or
         `__exit__` would leave the mutex locked.
         """
-        thread = threading.get_ident()
+        thread = _current_thread()
+        outer = _entered.get(thread, ())
         try:
-            self._threads.add(thread)
+            _entered[thread] = (*outer, self)
             with self._lock:
                 return action()
         finally:
-            self._threads.discard(thread)
+            # A call of a function could run a handler before the entry is restored.
+            if outer:
+                _entered[thread] = outer
+            else:
+                _entered.pop(thread, None)
 
     def try_run(self, action: Callable[[], T]) -> T:
         """Like `run`, but raises `Busy` instead of waiting. It is not for the main thread."""
-        if not self._lock.acquire(blocking=False):
-            raise Busy
-        try:
+        with self.hold(may_wait=False):
             return action()
+
+    @contextlib.contextmanager
+    def hold(self, *, may_wait: bool = True) -> Iterator[None]:
+        """Like `run`, for code that need not survive a signal handler that raises."""
+        thread = _current_thread()
+        outer = _entered.get(thread, ())
+        try:
+            _entered[thread] = (*outer, self)
+            if not self._lock.acquire(blocking=may_wait):
+                raise Busy
+            try:
+                yield
+            finally:
+                self._lock.release()
         finally:
-            self._lock.release()
+            if outer:
+                _entered[thread] = outer
+            else:
+                _entered.pop(thread, None)
+
+
+def is_inside_mutex() -> bool:
+    """Returns whether this thread has any mutex, so that others may be waiting for it."""
+    return _current_thread() in _entered
+
+
+def _current_thread() -> tuple[int, int]:
+    """A forked child reuses the ids of its parent's threads."""
+    return os.getpid(), threading.get_ident()
+
+
+# The mutexes that each thread has or awaits.
+_entered: dict[tuple[int, int], tuple[Mutex, ...]] = {}
 
 
 class Latch:

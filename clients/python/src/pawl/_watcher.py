@@ -126,6 +126,10 @@ class _Watcher:
             self._wake_ups.put(None)
 
     def _run(self) -> None:
+        # This tells a finalizer that releases a lease on this thread not to wait.
+        Mutex().run(self._serve)
+
+    def _serve(self) -> None:
         # Of several watchers that were started at once, only one goes on. A green thread would
         # also go on in a forked child.
         while _watchers.setdefault(self._pid, self) is self and self._pid == os.getpid():

@@ -44,7 +44,7 @@ class MemorySidecar:
         check_key(key)
         claim = Claim("-", (key,), owner)
 
-        with self._transport.mutex:
+        with self._transport.mutex.hold():
             if blocker := self._transport.find_blocker(claim):
                 raise held_error(blocker)
             self._transport.grant(claim)
@@ -57,7 +57,7 @@ class MemorySidecar:
         Raises:
             Invalid: `hold` was not called for the key.
         """
-        with self._transport.mutex:
+        with self._transport.mutex.hold():
             if key not in self._holds:
                 raise Invalid(f"cannot free {key!r}, because hold() was not called", "not_held")
             self._transport.claims.remove(self._holds.pop(key))
@@ -68,7 +68,7 @@ class MemorySidecar:
         Raises:
             Invalid: The application does not hold the key, so the test would show nothing.
         """
-        with self._transport.mutex:
+        with self._transport.mutex.hold():
             leases = [
                 stream
                 for stream in self._transport.streams.values()
@@ -91,7 +91,7 @@ class MemorySidecar:
     def reset(self) -> None:
         """Loses all leases, and forgets all holds, marks and failures. Call it between tests."""
         transport = self._transport
-        with transport.mutex:
+        with transport.mutex.hold():
             for stream in transport.streams.values():
                 if stream.claim.tokens and not stream.has_ended:
                     stream.lose("not_owner")

@@ -2,6 +2,7 @@
 
 import contextlib
 import copy
+import gc
 import multiprocessing
 import queue
 import signal
@@ -160,6 +161,47 @@ def test_a_signal_handler_that_blocks_delays_no_other_lease(double, signal_insid
     lease.release()
     with pytest.raises(pawl.Lost):
         other.release()
+
+
+@pytest.mark.parametrize("place", ["watcher", "own stream", "other stream", "double"])
+def test_the_garbage_collector_may_end_a_block_anywhere(double, monkeypatch, place):
+    locks = pawl.Client(double)
+    other = locks.lock("other")
+    leases, collected = [], threading.Event()
+
+    def rows():
+        with locks.lock("k") as lease:
+            leases.append(lease)
+            try:
+                yield
+            finally:
+                lease.check()
+
+    cycle = [rows()]
+    next(cycle[0])
+    cycle.append(cycle)
+    references = [cycle]
+    del cycle
+
+    target, name = {
+        "watcher": (leases[0]._driver._watch, "_register"),
+        "own stream": (leases[0]._state.stream, "next_event"),
+        "other stream": (other._state.stream, "next_event"),
+        "double": (other._state.stream, "_advance_lease"),
+    }[place]
+    method = getattr(target, name)
+
+    def collect():
+        if references:
+            references.clear()
+            gc.collect()
+            collected.set()
+        return method()
+
+    monkeypatch.setattr(target, name, collect)
+    assert collected.wait(10)
+    locks.lock("k", wait=5).release()
+    other.release()
 
 
 def test_an_interrupt_leaves_the_queue(sidecar):
