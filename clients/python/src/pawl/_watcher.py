@@ -10,6 +10,7 @@ includes the GIL: if another thread computes, each system call can cost 5 ms.
 from __future__ import annotations
 
 import functools
+import inspect
 import math
 import os
 import queue
@@ -106,19 +107,19 @@ class _Watcher:
     def __init__(self) -> None:
         self.watches: set[Watch] = set()
         self.selector = selectors.DefaultSelector()
-        self._pid = os.getpid()
+        self._scope = _current_scope()
         self._is_idle = False
         self._wake_ups: queue.SimpleQueue[None] = queue.SimpleQueue()
 
     @staticmethod
     def current() -> _Watcher:
-        if watcher := _watchers.get(os.getpid()):
+        if watcher := _watchers.get(_current_scope()):
             return watcher
 
         # Starting comes first, so that an exception cannot leave a watcher without a thread.
         watcher = _Watcher()
         threading.Thread(target=watcher._run, name="pawl-watcher", daemon=True).start()
-        return _watchers.setdefault(watcher._pid, watcher)
+        return _watchers.setdefault(watcher._scope, watcher)
 
     def add(self, watch: Watch) -> None:
         self.watches.add(watch)
@@ -132,7 +133,7 @@ class _Watcher:
     def _serve(self) -> None:
         # Of several watchers that were started at once, only one goes on. A green thread would
         # also go on in a forked child.
-        while _watchers.setdefault(self._pid, self) is self and self._pid == os.getpid():
+        while _watchers.setdefault(self._scope, self) is self and self._scope == _current_scope():
             self._serve_streams(until=self._sweep())
 
     def _sweep(self) -> float:
@@ -184,5 +185,14 @@ def _call(action: Callable[[], None]) -> None:
         logger.exception("cannot watch a lease")
 
 
-# By process id, because a fork in C runs no hook that could reset it.
-_watchers: dict[int, _Watcher] = {}
+def _current_scope() -> tuple[int, int | None]:
+    """Returns the process, and with green threads the native thread, that one watcher serves.
+
+    A fork in C runs no hook that could reset the watcher. A green thread runs only while the native
+    thread that started it waits, which a worker of gevent's thread pool may never do again.
+    """
+    is_green = not inspect.isbuiltin(threading.get_ident)
+    return os.getpid(), threading.get_native_id() if is_green else None
+
+
+_watchers: dict[tuple[int, int | None], _Watcher] = {}

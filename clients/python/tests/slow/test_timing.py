@@ -26,6 +26,23 @@ BUSY_HOLDER = """if True:
     print(len(signals), max(signals))
 """
 
+GREEN_HOLDER = """if True:
+    from gevent import monkey
+    monkey.patch_all()
+    import sys, threading, gevent, pawl
+
+    locks, signal = pawl.Client(sys.argv[1]), threading.Event()
+    gevent.get_hub().threadpool.apply(lambda: locks.lock("first").release())
+    lease = locks.lock("k", max_hold=1)
+    lease.on_lost(lambda _: signal.set())
+    assert signal.wait(5)
+"""
+
+
+def test_a_first_lock_in_the_thread_pool_of_gevent_silences_no_other_lease(sidecar):
+    command = [sys.executable, "-c", GREEN_HOLDER, sidecar.url]
+    subprocess.run(command, cwd=Path(pawl.__file__).parents[1], check=True, timeout=60)
+
 
 def test_a_busy_thread_delays_no_callback_beyond_a_shared_deadline(scripted):
     """Whenever the watcher waits for anything, the busy thread takes the GIL for 5 ms."""
