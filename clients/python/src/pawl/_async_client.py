@@ -29,6 +29,8 @@ class AsyncLease(BaseLease):
     does, and the block then raises `Lost`. That does not stop a thread which the block has started,
     so the key stays locked until the deadline. Any other cancellation releases it at once. Run
     threads with `to_thread`, which waits for them.
+
+    Only the event loop that has acquired the lease watches it.
     """
 
     def __init__(self, state: LeaseState) -> None:
@@ -47,11 +49,15 @@ class AsyncLease(BaseLease):
         A cancellation ends the lease with the reason `cancelled`, and takes effect only when the
         function has returned. The function must therefore look at `check` or `lost`. If the block
         catches the cancellation, it keeps the key, and a later loss still cancels it.
+
+        A release likewise ends the lease, and then waits for all functions that are still running.
+        The function itself must therefore not wait for the release.
         """
         context = contextvars.copy_context()
         thread = asyncio.get_running_loop().run_in_executor(
             None, lambda: context.run(function, *args, **kwargs)
         )
+        self._driver.add_thread(thread)
 
         try:
             await asyncio.wait([thread])
@@ -64,8 +70,9 @@ class AsyncLease(BaseLease):
     async def release(self) -> None:
         """Releases the lease. Call it when the work has ended, also after a loss.
 
-        It takes at most about 2 s, and ends at most 0.5 s after the deadline. A cancellation takes
-        effect only afterwards. Another call, even a concurrent one, has the same result.
+        Once the calls of `to_thread` have ended, it takes at most about 2 s, and ends at most 0.5 s
+        after the deadline. A cancellation takes effect only afterwards. Another call, even a
+        concurrent one, has the same result. If the lease's event loop is closed, it blocks.
 
         Raises:
             Lost: The lease was lost before this call, so the end of the work was not protected.
@@ -94,11 +101,11 @@ class AsyncLease(BaseLease):
             error = None
 
         # The work may go on in a thread (invariant: The work stops before the lock moves).
-        if block and block.is_cancelled:
-            self._driver.defer_release()
+        await self._driver.release(defer=not self._state.is_protected())
 
-        await self._driver.release()
-        self._state.report_loss(error)
+        # The loss that has stopped the other threads must not hide the error that caused it.
+        if not (error and self._driver.has_stopped_threads):
+            self._state.report_loss(error)
 
 
 class PendingLease:
@@ -255,7 +262,7 @@ class AsyncClient(BaseClient):
                 return
             except Lost as lost:
                 # The work may have lost another lock, which is an error like any other.
-                if not lease._state.loss():
+                if not lease._state.loss() or lease._driver.has_stopped_threads:
                     raise
                 if task.cancelling() > earlier_cancellations:
                     raise asyncio.CancelledError from lost

@@ -19,15 +19,15 @@ class Block:
     def __init__(self) -> None:
         self._task = current_task()
         self._earlier_cancellations = self._task.cancelling()
-        self.is_cancelled = False
+        self._is_cancelled = False
 
     def cancel(self) -> None:
-        self.is_cancelled = True
+        self._is_cancelled = True
         self._task.cancel()
 
     def leave(self) -> bool:
         """Returns whether the task was cancelled by `cancel`, and by nothing else."""
-        return self.is_cancelled and self._task.uncancel() <= self._earlier_cancellations
+        return self._is_cancelled and self._task.uncancel() <= self._earlier_cancellations
 
 
 class AsyncDriver:
@@ -37,12 +37,15 @@ class AsyncDriver:
         self.has_ended = asyncio.Event()
         self.block: Block | None = None
         """The block that a loss cancels."""
+        self.has_stopped_threads = False
+        """Whether a release has cancelled a valid lease, because threads were still running."""
 
         self._state = state
         self._lease: weakref.ref[object] | None = weakref.ref(lease)
         self._loop = asyncio.get_running_loop()
         self._release_task: asyncio.Task[None] | None = None
         self._is_release_deferred = False
+        self._threads: set[asyncio.Future[Any]] = set()
         state.subscribe(self._schedule_end)
 
         # Callbacks watch the stream. A task would be cancelled by code that cancels all tasks.
@@ -51,10 +54,41 @@ class AsyncDriver:
         if state.stream.socket:
             self._loop.add_reader(state.stream.socket.fileno(), self._watch)
 
-    async def release(self, *, done: bool = False) -> None:
+    def add_thread(self, thread: asyncio.Future[Any]) -> None:
+        """Makes a release wait for a thread."""
+        self._threads.add(thread)
+        thread.add_done_callback(self._threads.discard)
+
+    async def release(self, *, done: bool = False, defer: bool = False) -> None:
+        """Releases the lease when its threads have ended, or with `defer` at its deadline."""
         if self._state.is_inherited() or self._is_release_deferred:
             return
 
+        if self._loop.is_closed():
+            BlockingDriver(self._state).release(done=done)
+            return
+
+        cancellation = await self._stop_threads()
+        try:
+            if defer:
+                self._defer_release()
+            if not self._is_release_deferred:
+                await self._release_now(done)
+        finally:
+            if cancellation:
+                raise cancellation
+
+    async def _stop_threads(self) -> asyncio.CancelledError | None:
+        """Waits for the threads even if the caller is cancelled, and returns that cancellation."""
+        cancellation = None
+        while running := [thread for thread in self._threads if not thread.done()]:
+            if not self._state.end():
+                self.has_stopped_threads = True
+                self._state.cancel()
+            cancellation = await wait_uncancelled(running[0]) or cancellation
+        return cancellation
+
+    async def _release_now(self, done: bool) -> None:
         # A concurrent call waits for the first one, whose response may report a loss.
         if self._release_task:
             if cancellation := await wait_uncancelled(self._release_task):
@@ -75,9 +109,9 @@ class AsyncDriver:
             if cancellation:
                 raise cancellation
 
-    def defer_release(self) -> None:
+    def _defer_release(self) -> None:
         """Keeps the key of a lost lease until its deadline, even if the event loop ends sooner."""
-        if not (self._state.is_inherited() or self._release_task):
+        if not (self._is_release_deferred or self._release_task):
             self._is_release_deferred = True
             self._stop_watching()
             BlockingDriver(self._state).release_at(self._state.deadline_at_loss)

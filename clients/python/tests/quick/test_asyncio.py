@@ -210,6 +210,56 @@ def test_to_thread_keeps_the_key_of_a_cancelled_call_until_the_thread_has_ended(
     asyncio.run(main())
 
 
+@pytest.mark.parametrize("end", [TimeoutError, KeyError, pawl.Lost])
+def test_the_key_is_kept_until_the_last_of_several_threads_has_ended(double, end):
+    has_started, was_free = threading.Event(), []
+
+    def fast(lease):
+        has_started.wait(5)
+        if end is KeyError:
+            raise KeyError
+
+    def slow(lease):
+        has_started.set()
+        while not lease.lost:
+            time.sleep(0.01)
+        time.sleep(0.1)
+        was_free.append(bool(pawl.Client(double).try_lock("k")))
+
+    async def main():
+        async def work(lease):
+            calls = [asyncio.create_task(lease.to_thread(job, lease)) for job in (fast, slow)]
+            if end is pawl.Lost:
+                # The work returns, and leaves a thread behind.
+                return await calls[0]
+            if end is TimeoutError:
+                timeout.reschedule(0)
+            await asyncio.gather(*calls)
+
+        locks = pawl.AsyncClient(double)
+        with pytest.raises(end):
+            async with asyncio.timeout(None) as timeout:
+                await locks.once("k", work, keep=60)
+
+        assert was_free == [False]
+        assert await locks.once("k", lambda lease: None, keep=60, wait=0)
+
+    asyncio.run(main())
+
+
+def test_a_lease_can_be_released_after_its_loop_has_closed(sidecar):
+    async def acquire():
+        return await locks.lock("k")
+
+    locks = pawl.AsyncClient(sidecar.url)
+    lease = asyncio.run(acquire())
+    for _ in range(2):
+        asyncio.run(lease.release())
+
+    locks.close()
+    assert sidecar.acquire("k")
+
+
 async def time_out_in_a_thread(lease):
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(0):

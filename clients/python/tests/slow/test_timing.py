@@ -77,11 +77,15 @@ def test_the_signal_before_the_deadline_does_not_wait_for_a_sweep(double, monkey
     time.sleep(1.5)
 
 
-def test_a_broken_lease_keeps_its_key_for_a_thread_until_the_deadline(sidecar):
+@pytest.mark.parametrize("checks", [False, True])
+def test_a_broken_lease_keeps_its_key_for_a_thread_until_the_deadline(sidecar, checks):
     async def main():
         async with pawl.AsyncClient(sidecar.url) as locks, locks.lock("k", ttl=2) as lease:
             body = {"fencingToken": lease.token, "reason": "it hangs"}
             sidecar.request("POST", "/v1/breaks/test/k", body)
+            while checks:
+                lease.check()
+                time.sleep(0.01)
             await asyncio.to_thread(time.sleep, 0.3)
 
     with pytest.raises(pawl.Lost, match="broken"):
