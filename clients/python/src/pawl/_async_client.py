@@ -17,6 +17,7 @@ from ._errors import AlreadyDone, Held, Invalid, Lost
 from ._io import AsyncIo
 from ._lease import LeaseState
 from ._request import AcquireRequest, Duration, LeaseOptions, build_request, to_seconds
+from ._work import run_in_task
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -211,9 +212,9 @@ class AsyncClient(BaseClient):
     ) -> OnceResult[T]:
         """Awaits `work(lease)` unless the occurrence is done. A loss cancels the work.
 
-        If the calling task is cancelled, the run is not marked, even if the work catches that and
-        returns. A plain function blocks the event loop, so run it in a thread with
-        `lambda lease: lease.to_thread(job, lease)`. See `Client.once`.
+        If the calling task or the work's own task is cancelled, the run is not marked, even if the
+        work catches that and returns. A plain function blocks the event loop, so run it in a thread
+        with `lambda lease: lease.to_thread(job, lease)`. See `Client.once`.
         """
         request = build_request(
             self._policy,
@@ -285,7 +286,7 @@ async def _call(work: Callable[[AsyncLease], Awaitable[T] | T], lease: AsyncLeas
 
     # In a task of its own, the work's timeouts and task groups cannot change the caller's count.
     result = work(lease)
-    value: T = await asyncio.ensure_future(result) if inspect.isawaitable(result) else result
+    value: T = await run_in_task(result) if inspect.isawaitable(result) else result
 
     # The work has caught a cancellation, so it may have stopped early.
     if task.cancelling() > earlier_cancellations:
