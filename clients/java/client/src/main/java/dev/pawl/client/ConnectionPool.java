@@ -4,15 +4,16 @@ import java.io.IOException;
 import java.net.InetAddress;
 import java.net.InetSocketAddress;
 import java.net.SocketAddress;
-import java.util.concurrent.BlockingDeque;
-import java.util.concurrent.LinkedBlockingDeque;
+import java.util.ArrayDeque;
+import java.util.Deque;
 
 /** Opens connections, and keeps idle ones for reuse. */
 final class ConnectionPool {
   private static final int MAX_IDLE_CONNECTIONS = 256;
 
   private final SocketAddress address;
-  private final BlockingDeque<Connection> idle = new LinkedBlockingDeque<>(MAX_IDLE_CONNECTIONS);
+  private final Mutex mutex = new Mutex();
+  private final Deque<Connection> idle = new ArrayDeque<>();
 
   /** Takes the path of a Unix socket, or a host that is resolved for each connection. */
   ConnectionPool(SocketAddress address) {
@@ -21,7 +22,7 @@ final class ConnectionPool {
 
   /** Returns an idle connection, or else a new one. */
   Connection take(Moment giveUpAt) throws IOException {
-    for (Connection found = idle.pollLast(); found != null; found = idle.pollLast()) {
+    for (Connection found = takeIdle(); found != null; found = takeIdle()) {
       if (found.isUsable()) {
         return found;
       }
@@ -43,13 +44,17 @@ final class ConnectionPool {
   }
 
   void closeIdle() {
-    for (Connection found = idle.pollLast(); found != null; found = idle.pollLast()) {
+    for (Connection found = takeIdle(); found != null; found = takeIdle()) {
       found.close();
     }
   }
 
+  private Connection takeIdle() {
+    return mutex.get(idle::pollLast);
+  }
+
   private void keep(Connection connection) {
-    if (!idle.offerLast(connection)) {
+    if (!mutex.get(() -> idle.size() < MAX_IDLE_CONNECTIONS && idle.add(connection))) {
       connection.close();
     }
   }

@@ -146,7 +146,7 @@ final class HttpStream implements LeaseStream {
   /** The log may block, and this thread reads the streams of all leases. */
   private void warnOfFailure(String detail) {
     String message = "still waiting for " + request.describeKeys() + ", but calls fail: " + detail;
-    Threads.HANDLERS.execute(() -> LOG.log(WARNING, message));
+    Threads.runHandler(() -> LOG.log(WARNING, message));
   }
 
   private void onEnd(Exchange.Response response, Throwable error) {

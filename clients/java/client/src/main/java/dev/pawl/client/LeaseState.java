@@ -10,7 +10,6 @@ import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.Future;
 import java.util.function.Consumer;
 import java.util.function.Supplier;
 
@@ -66,7 +65,7 @@ final class LeaseState {
   /** Null until the lease is started. */
   private volatile Duration margin;
 
-  private Future<?> timer;
+  private Timer timer;
 
   LeaseState(AcquireRequest request, LeaseStream stream) {
     this.firstKey = request.keys().get(0);
@@ -157,7 +156,7 @@ final class LeaseState {
   }
 
   void onLost(Consumer<? super LostException> handler) {
-    addListener(() -> Threads.HANDLERS.execute(() -> handler.accept(lostError())));
+    addListener(() -> Threads.runHandler(() -> handler.accept(lostError())));
   }
 
   /** Like {@link #onLost}, for a task that does not block and must not wait for any handler. */
@@ -299,7 +298,7 @@ final class LeaseState {
   /** Reports the end of the stream, or else sets the timer for the signal. Needs the mutex. */
   private void update() {
     if (timer != null) {
-      timer.cancel(false);
+      timer.cancel();
     }
     if (margin == null || hasEnded()) {
       return;
@@ -308,7 +307,7 @@ final class LeaseState {
     if (streamEnd != null) {
       lose(streamEnd);
     } else {
-      timer = Threads.schedule(timeUntilSignal(), this::onTimer);
+      timer = Timer.schedule(timeUntilSignal(), this::onTimer);
     }
   }
 

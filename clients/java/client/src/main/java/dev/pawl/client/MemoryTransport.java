@@ -13,7 +13,6 @@ import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.OptionalInt;
-import java.util.concurrent.Future;
 import java.util.function.Consumer;
 import java.util.stream.Stream;
 
@@ -52,7 +51,7 @@ final class MemoryTransport implements Transport {
 
   private boolean isFailing;
   private long lastToken;
-  private Future<?> timer;
+  private Timer timer;
 
   @Override
   public LeaseStream newStream(AcquireRequest request) {
@@ -153,7 +152,7 @@ final class MemoryTransport implements Transport {
     claims.stream().filter(claim -> claim.stage == Stage.WAITING).forEach(Claim::tryGrant);
 
     if (timer != null) {
-      timer.cancel(false);
+      timer.cancel();
     }
     // A stage without a limit ends after Durations.MAX, and needs no timer.
     timer =
@@ -161,7 +160,7 @@ final class MemoryTransport implements Transport {
             .map(claim -> claim.stageEnd.remaining())
             .min(Comparator.naturalOrder())
             .filter(delay -> delay.compareTo(Durations.MAX.dividedBy(2)) < 0)
-            .map(delay -> Threads.schedule(delay, () -> mutex.run(this::advance)))
+            .map(delay -> Timer.schedule(delay, () -> mutex.run(this::advance)))
             .orElse(null);
   }
 

@@ -9,10 +9,8 @@ import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.Executor;
 import java.util.concurrent.ForkJoinPool;
 import java.util.concurrent.ForkJoinPool.ManagedBlocker;
-import java.util.concurrent.Future;
 import java.util.concurrent.LinkedBlockingQueue;
 import java.util.concurrent.RejectedExecutionException;
-import java.util.concurrent.ScheduledThreadPoolExecutor;
 import java.util.concurrent.ThreadFactory;
 import java.util.concurrent.ThreadPoolExecutor;
 
@@ -23,29 +21,24 @@ final class Threads {
 
   private static final long HANDLER_IDLE_SECONDS = 1;
 
-  /** Every lease needs the timer, so its thread outlasts the pauses between them. */
-  private static final long TIMER_IDLE_SECONDS = 60;
-
-  /** Runs the application's loss handlers, and the log. */
-  static final Executor HANDLERS = newHandlerPool();
-
-  private static final ScheduledThreadPoolExecutor TIMER = newTimer();
+  private static final Executor HANDLERS = newHandlerPool();
 
   private Threads() {}
 
-  /** Runs a task after a delay. The task must not block, because all timers share one thread. */
-  static Future<?> schedule(Duration delay, Runnable task) {
-    return TIMER.schedule(task, delay.toNanos(), NANOSECONDS);
+  /** Runs a task that may block, such as a loss handler of the application, or the log. */
+  static void runHandler(Runnable task) {
+    // The pool has locks of its own, for which no virtual thread may queue (see Mutex).
+    runSoon(() -> HANDLERS.execute(task));
   }
 
   /** Runs a task on the timer's thread, where no handler can delay it. It must not block. */
   static void runSoon(Runnable task) {
-    TIMER.execute(task);
+    Timer.schedule(Duration.ZERO, task);
   }
 
   /** Returns the number of pending timers. */
   static int timerCount() {
-    return TIMER.getQueue().size();
+    return Timer.count();
   }
 
   /** Returns whether a future completes in time. An interrupt is kept for the caller. */
@@ -128,14 +121,6 @@ final class Threads {
             daemons("pawl-handler"));
     pool.allowCoreThreadTimeOut(true);
     return pool;
-  }
-
-  private static ScheduledThreadPoolExecutor newTimer() {
-    var timer = new ScheduledThreadPoolExecutor(1, daemons("pawl-timer"));
-    timer.setRemoveOnCancelPolicy(true);
-    timer.setKeepAliveTime(TIMER_IDLE_SECONDS, SECONDS);
-    timer.allowCoreThreadTimeOut(true);
-    return timer;
   }
 
   static ThreadFactory daemons(String name) {

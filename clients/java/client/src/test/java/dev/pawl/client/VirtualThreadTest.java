@@ -6,11 +6,14 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import dev.pawl.testsupport.Sidecar;
 import java.nio.file.Path;
+import java.time.Duration;
 import java.util.ArrayList;
+import java.util.List;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.Future;
 import java.util.concurrent.FutureTask;
+import java.util.concurrent.atomic.AtomicBoolean;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.condition.EnabledForJreRange;
 import org.junit.jupiter.api.condition.JRE;
@@ -63,6 +66,48 @@ class VirtualThreadTest {
     assertThatThrownBy(run::get)
         .hasCauseInstanceOf(LostException.class)
         .hasRootCauseInstanceOf(InterruptedException.class);
+  }
+
+  @Test
+  void virtualThreadsWithoutACarrierDelayNoSignal(@TempDir Path directory) throws Exception {
+    try (Sidecar sidecar = Sidecar.start(directory, "{\"backend\": {\"memory\": {}}}")) {
+      PawlClient pawl = PawlClient.builder().url(sidecar.url()).build();
+      for (int round = 0; round < 5; round++) {
+        Lease checked = pawl.lock("checked/" + round, endingAfter(Duration.ofSeconds(1)));
+        Lease other = pawl.lock("other/" + round, endingAfter(Duration.ofMillis(1200)));
+        var signal = new CountDownLatch(1);
+        other.onLost(lost -> signal.countDown());
+
+        var isOver = new AtomicBoolean();
+        try {
+          occupyCarriers(checked::isHeld, isOver);
+          assertThat(signal.await(10, SECONDS)).as("the loss is signalled").isTrue();
+        } finally {
+          isOver.set(true);
+        }
+      }
+    }
+  }
+
+  private static LockOptions endingAfter(Duration maxHold) {
+    return LockOptions.defaults().withMaxHold(maxHold);
+  }
+
+  /** Repeats an action on every carrier. A thread that parks loses its carrier until the end. */
+  private static void occupyCarriers(Runnable action, AtomicBoolean isOver) throws Exception {
+    for (Runnable step : List.<Runnable>of(action, Thread::onSpinWait)) {
+      for (int i = 0; i < Runtime.getRuntime().availableProcessors(); i++) {
+        var unused =
+            startVirtualThread(
+                () -> {
+                  while (!isOver.get()) {
+                    step.run();
+                  }
+                  return null;
+                });
+      }
+      Thread.sleep(30);
+    }
   }
 
   /** Uses reflection, because the tests are compiled for Java 17. */
