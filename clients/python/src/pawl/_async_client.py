@@ -17,6 +17,7 @@ from ._errors import AlreadyDone, Held, Invalid, Lost
 from ._io import AsyncIo
 from ._lease import LeaseState
 from ._request import AcquireRequest, Duration, LeaseOptions, build_request, to_seconds
+from ._work import run_in_task
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -29,6 +30,8 @@ class AsyncLease(BaseLease):
     does, and the block then raises `Lost`. That does not stop a thread which the block has started,
     so the key stays locked until the deadline. Any other cancellation releases it at once. Run
     threads with `to_thread`, which waits for them.
+
+    Only the event loop that has acquired the lease watches it.
     """
 
     def __init__(self, state: LeaseState) -> None:
@@ -47,11 +50,15 @@ class AsyncLease(BaseLease):
         A cancellation ends the lease with the reason `cancelled`, and takes effect only when the
         function has returned. The function must therefore look at `check` or `lost`. If the block
         catches the cancellation, it keeps the key, and a later loss still cancels it.
+
+        A release likewise ends the lease, and then waits for all functions that are still running.
+        The function itself must therefore not wait for the release.
         """
         context = contextvars.copy_context()
         thread = asyncio.get_running_loop().run_in_executor(
             None, lambda: context.run(function, *args, **kwargs)
         )
+        self._driver.add_thread(thread)
 
         try:
             await asyncio.wait([thread])
@@ -64,8 +71,9 @@ class AsyncLease(BaseLease):
     async def release(self) -> None:
         """Releases the lease. Call it when the work has ended, also after a loss.
 
-        It takes at most about 2 s, and ends at most 0.5 s after the deadline. A cancellation takes
-        effect only afterwards. Another call, even a concurrent one, has the same result.
+        Once the calls of `to_thread` have ended, it takes at most about 2 s, and ends at most 0.5 s
+        after the deadline. A cancellation takes effect only afterwards. Another call, even a
+        concurrent one, has the same result. If the lease's event loop is closed, it blocks.
 
         Raises:
             Lost: The lease was lost before this call, so the end of the work was not protected.
@@ -94,11 +102,11 @@ class AsyncLease(BaseLease):
             error = None
 
         # The work may go on in a thread (invariant: The work stops before the lock moves).
-        if block and block.is_cancelled:
-            self._driver.defer_release()
+        await self._driver.release(defer=not self._state.is_protected())
 
-        await self._driver.release()
-        self._state.report_loss(error)
+        # The loss that has stopped the other threads must not hide the error that caused it.
+        if not (error and self._driver.has_stopped_threads):
+            self._state.report_loss(error)
 
 
 class PendingLease:
@@ -204,9 +212,9 @@ class AsyncClient(BaseClient):
     ) -> OnceResult[T]:
         """Awaits `work(lease)` unless the occurrence is done. A loss cancels the work.
 
-        If the calling task is cancelled, the run is not marked, even if the work catches that and
-        returns. A plain function blocks the event loop, so run it in a thread with
-        `lambda lease: lease.to_thread(job, lease)`. See `Client.once`.
+        If the calling task or the work's own task is cancelled, the run is not marked, even if the
+        work catches that and returns. A plain function blocks the event loop, so run it in a thread
+        with `lambda lease: lease.to_thread(job, lease)`. See `Client.once`.
         """
         request = build_request(
             self._policy,
@@ -255,7 +263,7 @@ class AsyncClient(BaseClient):
                 return
             except Lost as lost:
                 # The work may have lost another lock, which is an error like any other.
-                if not lease._state.loss():
+                if not lease._state.loss() or lease._driver.has_stopped_threads:
                     raise
                 if task.cancelling() > earlier_cancellations:
                     raise asyncio.CancelledError from lost
@@ -278,7 +286,7 @@ async def _call(work: Callable[[AsyncLease], Awaitable[T] | T], lease: AsyncLeas
 
     # In a task of its own, the work's timeouts and task groups cannot change the caller's count.
     result = work(lease)
-    value: T = await asyncio.ensure_future(result) if inspect.isawaitable(result) else result
+    value: T = await run_in_task(result) if inspect.isawaitable(result) else result
 
     # The work has caught a cancellation, so it may have stopped early.
     if task.cancelling() > earlier_cancellations:

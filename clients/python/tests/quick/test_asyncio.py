@@ -210,6 +210,56 @@ def test_to_thread_keeps_the_key_of_a_cancelled_call_until_the_thread_has_ended(
     asyncio.run(main())
 
 
+@pytest.mark.parametrize("end", [TimeoutError, KeyError, pawl.Lost])
+def test_the_key_is_kept_until_the_last_of_several_threads_has_ended(double, end):
+    has_started, was_free = threading.Event(), []
+
+    def fast(lease):
+        has_started.wait(5)
+        if end is KeyError:
+            raise KeyError
+
+    def slow(lease):
+        has_started.set()
+        while not lease.lost:
+            time.sleep(0.01)
+        time.sleep(0.1)
+        was_free.append(bool(pawl.Client(double).try_lock("k")))
+
+    async def main():
+        async def work(lease):
+            calls = [asyncio.create_task(lease.to_thread(job, lease)) for job in (fast, slow)]
+            if end is pawl.Lost:
+                # The work returns, and leaves a thread behind.
+                return await calls[0]
+            if end is TimeoutError:
+                timeout.reschedule(0)
+            await asyncio.gather(*calls)
+
+        locks = pawl.AsyncClient(double)
+        with pytest.raises(end):
+            async with asyncio.timeout(None) as timeout:
+                await locks.once("k", work, keep=60)
+
+        assert was_free == [False]
+        assert await locks.once("k", lambda lease: None, keep=60, wait=0)
+
+    asyncio.run(main())
+
+
+def test_a_lease_can_be_released_after_its_loop_has_closed(sidecar):
+    async def acquire():
+        return await locks.lock("k")
+
+    locks = pawl.AsyncClient(sidecar.url)
+    lease = asyncio.run(acquire())
+    for _ in range(2):
+        asyncio.run(lease.release())
+
+    locks.close()
+    assert sidecar.acquire("k")
+
+
 async def time_out_in_a_thread(lease):
     with contextlib.suppress(TimeoutError):
         async with asyncio.timeout(0):
@@ -243,6 +293,29 @@ def test_a_task_group_that_fails_inside_the_work_is_not_taken_for_a_cancellation
                 group.create_task(fail())
 
     assert asyncio.run(pawl.AsyncClient(double).once("k", work, keep=60))
+
+
+@pytest.mark.parametrize("after_task_group", [False, True])
+def test_once_does_not_mark_work_that_has_caught_the_cancellation_of_its_own_task(
+    double, after_task_group
+):
+    async def fail():
+        raise KeyError
+
+    async def work(lease):
+        if after_task_group:
+            with contextlib.suppress(ExceptionGroup):
+                async with asyncio.TaskGroup() as group:
+                    group.create_task(fail())
+
+        asyncio.get_running_loop().call_soon(asyncio.current_task().cancel)
+        with contextlib.suppress(asyncio.CancelledError):
+            await asyncio.sleep(10)
+
+    locks = pawl.AsyncClient(double)
+    with pytest.raises(asyncio.CancelledError):
+        asyncio.run(locks.once("k", work, keep=60))
+    assert asyncio.run(locks.once("k", lambda lease: None, keep=60))
 
 
 def test_the_decorator_locks_each_call(double):

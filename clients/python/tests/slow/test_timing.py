@@ -26,6 +26,23 @@ BUSY_HOLDER = """if True:
     print(len(signals), max(signals))
 """
 
+GREEN_HOLDER = """if True:
+    from gevent import monkey
+    monkey.patch_all()
+    import sys, threading, gevent, pawl
+
+    locks, signal = pawl.Client(sys.argv[1]), threading.Event()
+    gevent.get_hub().threadpool.apply(lambda: locks.lock("first").release())
+    lease = locks.lock("k", max_hold=1)
+    lease.on_lost(lambda _: signal.set())
+    assert signal.wait(5)
+"""
+
+
+def test_a_first_lock_in_the_thread_pool_of_gevent_silences_no_other_lease(sidecar):
+    command = [sys.executable, "-c", GREEN_HOLDER, sidecar.url]
+    subprocess.run(command, cwd=Path(pawl.__file__).parents[1], check=True, timeout=60)
+
 
 def test_a_busy_thread_delays_no_callback_beyond_a_shared_deadline(scripted):
     """Whenever the watcher waits for anything, the busy thread takes the GIL for 5 ms."""
@@ -60,11 +77,15 @@ def test_the_signal_before_the_deadline_does_not_wait_for_a_sweep(double, monkey
     time.sleep(1.5)
 
 
-def test_a_broken_lease_keeps_its_key_for_a_thread_until_the_deadline(sidecar):
+@pytest.mark.parametrize("checks", [False, True])
+def test_a_broken_lease_keeps_its_key_for_a_thread_until_the_deadline(sidecar, checks):
     async def main():
         async with pawl.AsyncClient(sidecar.url) as locks, locks.lock("k", ttl=2) as lease:
             body = {"fencingToken": lease.token, "reason": "it hangs"}
             sidecar.request("POST", "/v1/breaks/test/k", body)
+            while checks:
+                lease.check()
+                time.sleep(0.01)
             await asyncio.to_thread(time.sleep, 0.3)
 
     with pytest.raises(pawl.Lost, match="broken"):

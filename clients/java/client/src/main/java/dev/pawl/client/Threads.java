@@ -5,14 +5,14 @@ import static java.util.concurrent.TimeUnit.SECONDS;
 
 import java.time.Duration;
 import java.util.concurrent.CompletableFuture;
-import java.util.concurrent.ExecutionException;
+import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.Executor;
-import java.util.concurrent.Future;
+import java.util.concurrent.ForkJoinPool;
+import java.util.concurrent.ForkJoinPool.ManagedBlocker;
 import java.util.concurrent.LinkedBlockingQueue;
-import java.util.concurrent.ScheduledThreadPoolExecutor;
+import java.util.concurrent.RejectedExecutionException;
 import java.util.concurrent.ThreadFactory;
 import java.util.concurrent.ThreadPoolExecutor;
-import java.util.concurrent.TimeoutException;
 
 /** The threads that all clients share. They are daemons, start on demand, and end when idle. */
 final class Threads {
@@ -21,33 +21,28 @@ final class Threads {
 
   private static final long HANDLER_IDLE_SECONDS = 1;
 
-  /** Every lease needs the timer, so its thread outlasts the pauses between them. */
-  private static final long TIMER_IDLE_SECONDS = 60;
-
-  /** Runs the application's loss handlers, and the log. */
-  static final Executor HANDLERS = newHandlerPool();
-
-  private static final ScheduledThreadPoolExecutor TIMER = newTimer();
+  private static final Executor HANDLERS = newHandlerPool();
 
   private Threads() {}
 
-  /** Runs a task after a delay. The task must not block, because all timers share one thread. */
-  static Future<?> schedule(Duration delay, Runnable task) {
-    return TIMER.schedule(task, delay.toNanos(), NANOSECONDS);
+  /** Runs a task that may block, such as a loss handler of the application, or the log. */
+  static void runHandler(Runnable task) {
+    // The pool has locks of its own, for which no virtual thread may queue (see Mutex).
+    runSoon(() -> HANDLERS.execute(task));
   }
 
   /** Runs a task on the timer's thread, where no handler can delay it. It must not block. */
   static void runSoon(Runnable task) {
-    TIMER.execute(task);
+    Timer.schedule(Duration.ZERO, task);
   }
 
   /** Returns the number of pending timers. */
   static int timerCount() {
-    return TIMER.getQueue().size();
+    return Timer.count();
   }
 
   /** Returns whether a future completes in time. An interrupt is kept for the caller. */
-  static boolean awaitUninterruptibly(Future<?> future, Duration timeout) {
+  static boolean awaitUninterruptibly(CompletableFuture<?> future, Duration timeout) {
     Moment giveUpAt = Moment.after(timeout);
     boolean wasInterrupted = false;
 
@@ -65,13 +60,44 @@ final class Threads {
     return future.isDone();
   }
 
-  /** Returns whether a future completes in time, with a result or an error. */
-  static boolean await(Future<?> future, Duration timeout) throws InterruptedException {
-    try {
-      future.get(timeout.toNanos(), NANOSECONDS);
+  /** Waits for the result of a future that cannot fail. An interrupt is kept for the caller. */
+  static <T> T join(CompletableFuture<T> future) {
+    awaitUninterruptibly(future, Durations.MAX);
+    return future.join();
+  }
+
+  /**
+   * Returns whether a future completes in time, with a result or an error.
+   *
+   * <p>The future's own methods must not do the waiting. In a {@link ForkJoinPool}, they run other
+   * tasks on the caller's stack, and such a task may wait for the key that the caller is granted.
+   */
+  static boolean await(CompletableFuture<?> future, Duration timeout) throws InterruptedException {
+    if (future.isDone()) {
       return true;
-    } catch (ExecutionException | TimeoutException e) {
-      return future.isDone();
+    }
+
+    var blocker = new Blocker(new CountDownLatch(1), Moment.after(timeout));
+    var unused = future.whenComplete((result, error) -> blocker.latch().countDown());
+    try {
+      ForkJoinPool.managedBlock(blocker);
+    } catch (RejectedExecutionException noSpareWorker) {
+      blocker.block();
+    }
+    return future.isDone();
+  }
+
+  /** Lets a pool replace a worker that waits, because the holder's work may need a worker too. */
+  private record Blocker(CountDownLatch latch, Moment giveUpAt) implements ManagedBlocker {
+    @Override
+    public boolean block() throws InterruptedException {
+      var unused = latch.await(giveUpAt.remaining().toNanos(), NANOSECONDS);
+      return true;
+    }
+
+    @Override
+    public boolean isReleasable() {
+      return latch.getCount() == 0;
     }
   }
 
@@ -95,14 +121,6 @@ final class Threads {
             daemons("pawl-handler"));
     pool.allowCoreThreadTimeOut(true);
     return pool;
-  }
-
-  private static ScheduledThreadPoolExecutor newTimer() {
-    var timer = new ScheduledThreadPoolExecutor(1, daemons("pawl-timer"));
-    timer.setRemoveOnCancelPolicy(true);
-    timer.setKeepAliveTime(TIMER_IDLE_SECONDS, SECONDS);
-    timer.allowCoreThreadTimeOut(true);
-    return timer;
   }
 
   static ThreadFactory daemons(String name) {
