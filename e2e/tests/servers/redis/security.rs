@@ -314,7 +314,7 @@ async fn a_login_can_be_confined_to_the_keys_of_one_namespace() {
     let rules =
         documented_acl_rules("+eval").replace("~pawl:*", &confined.replace("NAMESPACE", "shop"));
     let server = start_server(&[]);
-    let arguments = ["ACL", "SETUSER", "default", "resetkeys"]
+    let arguments = ["ACL", "SETUSER", "default", "resetkeys", "resetchannels"]
         .into_iter()
         .chain(rules.split(' '));
     let _: String = server.run(&arguments.collect::<Vec<_>>());
