@@ -215,19 +215,10 @@ fn check_invalid_policy_is_ignored(kube: &KubeCluster, namespace: &str) {
     for text in data.values_mut() {
         *text = Value::from("nonsense: [");
     }
-    let patch = json!({"data": data}).to_string();
 
-    kube.run(&[
-        "patch",
-        "configmap",
-        "-n",
-        namespace,
-        name,
-        "--as=system:serviceaccount:pawl-system:pawl-operator",
-        "--type=merge",
-        "-p",
-        &patch,
-    ]);
+    let as_operator = "--as=system:serviceaccount:pawl-system:pawl-operator";
+    kube.try_run(&["replace", as_operator, "-f", "-"], &map.to_string())
+        .unwrap();
 
     monitoring::wait_for_alert(
         kube,

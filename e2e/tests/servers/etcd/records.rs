@@ -130,7 +130,7 @@ async fn records_are_json_and_unknown_fields_are_preserved() {
 async fn the_largest_stored_token_does_not_overflow() {
     let server = EtcdServer::start();
     let mut record = json!(pawl_lock::record::LockRecord::default());
-    record["key"] = "a".into();
+    record["key"] = "key/a".into();
     record["token"] = u64::MAX.into();
     put_record(&server, record.to_string().as_bytes()).await;
 
