@@ -203,8 +203,14 @@ fn connections_beyond_the_file_limit_are_refused_until_there_is_room() {
     );
     assert_eq!(response.json()["reason"], "connections");
 
+    // The sidecar finds all of these connections at once.
+    sidecar.signal("STOP");
     let _idle = [(); 8].map(|()| sidecar.connect());
-    assert_eq!(sidecar.call("GET", "/v1/locks/p/job", "").status, 200);
+    let mut inspection = sidecar.connect();
+    assert!(inspection.try_send(format_request("GET", "/v1/locks/p/job", "", "")));
+    sidecar.signal("CONT");
+    assert_eq!(inspection.read_response().status, 200);
+
     assert_eq!(
         sidecar.call("POST", &format!("{run}/renew"), "").status,
         200
