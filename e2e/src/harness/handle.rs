@@ -86,7 +86,16 @@ impl BackendHandle {
 impl BackendHandle {
     /// Sends an acquire, which may be granted or find the key busy.
     pub async fn acquire(&self, attempt: &AcquireRequest) -> AcquireResponse {
-        expect_response("acquire", self.backend.acquire(attempt)).await
+        let call = async {
+            match self.backend.acquire(attempt).await {
+                // Postgres refuses an attempt with a short ttl if the machine has stalled.
+                Err(error) if error.to_string().contains("arrived too late") => {
+                    self.backend.acquire(attempt).await
+                }
+                result => result,
+            }
+        };
+        expect_response("acquire", call).await
     }
 
     /// Renews the hold of `attempt`.
