@@ -375,13 +375,10 @@ fn undisturbed_try_locks<'a>(
     requests: &'a [KeyRequest<'a>],
 ) -> Vec<&'a KeyRequest<'a>> {
     let is_undisturbed = |request: &&KeyRequest<'_>| {
-        request.is_try
-            && !is_disturbed(
-                history,
-                None,
-                (request.requested_at, request.responded_at),
-                LEFTOVER_LIFETIME_US,
-            )
+        let (from, to) = (request.requested_at, request.responded_at);
+        // A flooded sidecar may give up a retained key later than a try-lock waits for it.
+        let is_during_flood = || faults_between(history, from, to).contains(&"Overload".to_owned());
+        request.is_try && !may_have_leftovers(history, from, to) && !is_during_flood()
     };
     requests.iter().filter(is_undisturbed).collect()
 }
