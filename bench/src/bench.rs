@@ -56,7 +56,7 @@ impl RunSettings {
 #[derive(Debug)]
 pub struct Bench {
     pub(crate) settings: RunSettings,
-    /// The directory for results, profiles and the binaries of other clients.
+    /// The directory for results and the binaries of other clients.
     pub(crate) dir: PathBuf,
     /// The results of this run, merged with those of earlier runs in the same directory.
     pub results: BenchResults,

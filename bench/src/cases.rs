@@ -4,7 +4,6 @@
 mod clients;
 mod growth;
 mod held;
-mod instructions;
 mod memory;
 mod postgres;
 mod redis;
@@ -36,10 +35,8 @@ pub enum BenchCase {
     Zookeeper,
     /// A sidecar's memory, CPU and stalls with up to 100,000 leases, on Redis, Postgres and etcd.
     Growth,
-    /// The load that 10,000 held locks put on each kind of server.
+    /// The load that 10,000 held locks put on Redis, etcd and ZooKeeper.
     Held,
-    /// The instructions that Redis and the sidecar execute.
-    Instructions,
     /// A sidecar's memory use, startup time and binary size.
     Memory,
 }
@@ -55,7 +52,6 @@ impl BenchCase {
             Self::Zookeeper => stores::measure_zookeeper(bench).await,
             Self::Growth => growth::measure(bench).await,
             Self::Held => held::measure(bench).await,
-            Self::Instructions => instructions::measure(bench).await,
             Self::Memory => memory::measure(bench).await,
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! Absolute times mean little on a shared machine. Each time is therefore reported as a ratio to a
 //! reference client, and the two are measured in alternating rounds. Costs that can be counted
-//! (server commands, instructions, resident bytes) are counted instead. The unit of work is a
+//! (server commands, traffic, resident bytes) are counted instead. The unit of work is a
 //! *cycle*: one acquire and its release.
 //!
 //! [`table`] defines the result rows and their targets, and each of the [`cases`] measures some of
@@ -10,7 +10,6 @@
 
 mod api_client;
 pub mod bench;
-pub mod callgrind;
 pub mod cases;
 mod charts;
 mod compare;

@@ -1,7 +1,6 @@
 //! `pawl-bench`: runs the benchmarks and publishes their results.
 
 use std::{
-    ffi::OsString,
     net::SocketAddr,
     panic::AssertUnwindSafe,
     path::{Path, PathBuf},
@@ -14,7 +13,6 @@ use futures::FutureExt as _;
 use pawl_bench::{
     Error,
     bench::{Bench, RunSettings},
-    callgrind,
     cases::BenchCase,
     delay, quick, results, table,
 };
@@ -49,19 +47,11 @@ enum BenchCommand {
         #[arg(long, default_value = "docs")]
         docs: PathBuf,
     },
-    /// Counts commands, system calls, instructions, allocations and bytes. Exits with 1 if a count
-    /// exceeds its limit.
+    /// Counts commands, system calls and bytes. Exits with 1 if a count exceeds its limit.
     Quick,
     /// Runs a relay that adds some microseconds to each round trip.
     #[command(hide = true)]
     Delay { server: SocketAddr, micros: u64 },
-    /// Runs a sidecar under callgrind.
-    #[command(hide = true)]
-    Callgrind {
-        folder: PathBuf,
-        #[arg(last = true)]
-        arguments: Vec<OsString>,
-    },
 }
 
 #[tokio::main(flavor = "current_thread")]
@@ -99,9 +89,6 @@ async fn run(arguments: Arguments) -> Result<bool, Error> {
         Some(BenchCommand::Publish { docs }) => results::publish(&out, &docs)?,
         Some(BenchCommand::Delay { server, micros }) => {
             delay::serve(server, Duration::from_micros(micros)).await?;
-        }
-        Some(BenchCommand::Callgrind { folder, arguments }) => {
-            callgrind::exec(&folder, &arguments)?;
         }
     }
     Ok(true)

@@ -158,7 +158,7 @@ fn client_dir(path: &str) -> PathBuf {
 }
 
 /// Runs a command to completion. If it fails, the error contains its output.
-pub(crate) fn run_command(command: &mut Command) -> Result<(), Error> {
+fn run_command(command: &mut Command) -> Result<(), Error> {
     let output = command
         .output()
         .map_err(|error| format!("{command:?}: {error}"))?;

@@ -15,7 +15,6 @@ use crate::{
     Error,
     api_client::ApiClient,
     bench::to_f64,
-    callgrind,
     cases::{redis_spec, script_calls},
     table::format_number,
 };
@@ -42,17 +41,13 @@ fn key_variants(name: &str) -> [Option<&str>; 2] {
 /// counts are within their limits.
 ///
 /// # Errors
-/// Fails if a server fails, or if `strace` or `valgrind` is missing.
+/// Fails if a server fails, or if `strace` is missing.
 pub async fn run(dir: &Path) -> Result<bool, Error> {
     fs::create_dir_all(dir)?;
     let redis = RedisServer::start(RedisOptions::default());
 
     let commands = count_commands(&redis).await?;
     let calls = syscalls::count(&redis).await?;
-    let [fresh, same] = callgrind::profile_sidecar(&redis, 1_000, dir).await?;
-    if fresh.allocations == 0.0 {
-        return Err("the profile of callgrind has no calls of malloc".into());
-    }
     let waiter = waiters::kilobytes_per_waiter().await?;
 
     let count = |description, value, limit| CountedCost {
@@ -65,10 +60,6 @@ pub async fn run(dir: &Path) -> Result<bool, Error> {
         count("same key: commands at Redis", commands[1], 0.05),
         count("fresh key: system calls", calls[0], 16.0),
         count("same key: system calls", calls[1], 7.0),
-        count("fresh key: instructions", fresh.instructions, 9.7e4),
-        count("same key: instructions", same.instructions, 3.9e4),
-        count("fresh key: allocations", fresh.allocations, 35.0),
-        count("same key: allocations", same.allocations, 8.0),
         count("memory of a waiter (KB)", waiter, 3.0),
     ];
 

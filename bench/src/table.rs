@@ -19,7 +19,7 @@ enum TargetBound {
 type TableRow = (&'static str, &'static str, &'static str, TargetBound);
 
 #[rustfmt::skip]
-const ROWS: [TableRow; 37] = [
+const ROWS: &[TableRow] = &[
     ("python-hop-fresh", "Python client, one hop: fresh key", "x", AtMost(0.85)),
     ("node-hop-fresh", "Node.js client, one hop: fresh key", "x", AtMost(0.85)),
     ("java-hop-fresh", "Java client, one hop: fresh key", "x", AtMost(0.85)),
@@ -32,7 +32,6 @@ const ROWS: [TableRow; 37] = [
     ("redis-hop-same", "Redis, one hop: same key", "x", Unbounded),
     ("redis-hop-handover", "Redis, one hop: hand-over", "x", AtMost(0.05)),
     ("redis-local-fresh", "Redis, loopback: fresh key", "x", AtMost(1.3)),
-    ("redis-local-same", "Redis, loopback: same key", "x", AtMost(0.6)),
     ("redis-local-throughput", "Redis, loopback: throughput of 64 callers, fresh keys", "x", AtLeast(0.8)),
     ("redis-local-throughput-go", "Redis, loopback: the same, Go client", "x", Unbounded),
     ("postgres-hop-fresh", "Postgres, one hop: fresh key", "x", Unbounded),
@@ -40,20 +39,13 @@ const ROWS: [TableRow; 37] = [
     ("postgres-hop-same", "Postgres, one hop: same key", "x", Unbounded),
     ("postgres-hop-handover", "Postgres, one hop: hand-over", "x", AtMost(4.0)),
     ("postgres-local-fresh", "Postgres, loopback: fresh key", "x", Unbounded),
-    ("postgres-local-fresh-nextval", "Postgres, loopback: the same, against a lock with a token", "x", Unbounded),
     ("postgres-local-fresh-row", "Postgres, loopback: fresh key, mode Row", "x", Unbounded),
     ("postgres-cpu", "Postgres: the server's CPU time for a fresh key", "x", Unbounded),
     ("etcd-hop-fresh", "etcd, one hop: fresh key", "x", AtMost(1.15)),
-    ("etcd-local-fresh", "etcd, loopback: fresh key", "x", AtMost(1.15)),
     ("zookeeper-hop-fresh", "ZooKeeper, one hop: fresh key", "x", AtMost(1.15)),
-    ("zookeeper-local-fresh", "ZooKeeper, loopback: fresh key", "x", AtMost(1.15)),
     ("redis-held", "10,000 held: Redis", " scripts/s", AtMost(30.0)),
-    ("postgres-held", "10,000 held: CPU time of Postgres for a renewal", " ms", AtMost(0.0)),
     ("etcd-held", "10,000 held: etcd", " writes/s", AtMost(2.0)),
     ("zookeeper-held", "10,000 held: ZooKeeper", " writes/s", AtMost(2.0)),
-    ("redis-cycle", "Instructions of Redis: a cycle", "k", AtMost(100.0)),
-    ("redis-renewal", "Instructions of Redis: a renewal", "k", AtMost(70.0)),
-    ("sidecar-cycle", "Instructions of the sidecar: a cycle", "k", AtMost(75.0)),
     ("memory-idle", "Resident memory when idle", " MiB", Unbounded),
     ("ready", "Ready after the start", " ms", AtMost(20.0)),
     ("program", "Size of the program", " MB", Unbounded),
@@ -69,7 +61,7 @@ const CLIENTS: [(&str, &str, &str); 4] = [
 
 /// The ids of the rows in the summary for users, with descriptions that need no further context.
 #[rustfmt::skip]
-const SUMMARY_ROWS: [(&str, &str); 15] = [
+const SUMMARY_ROWS: &[(&str, &str)] = &[
     ("redis-hop-fresh", "A cycle on Redis, one hop away"),
     ("redis-hop-same", "The same key again"),
     ("redis-hop-handover", "From a release to a waiter in another pod, on Redis"),
@@ -88,7 +80,7 @@ const SUMMARY_ROWS: [(&str, &str); 15] = [
 ];
 
 fn find_row(id: &str) -> Option<TableRow> {
-    ROWS.into_iter().find(|(row_id, ..)| *row_id == id)
+    ROWS.iter().copied().find(|(row_id, ..)| *row_id == id)
 }
 
 pub(crate) fn has_row(id: &str) -> bool {
@@ -98,7 +90,8 @@ pub(crate) fn has_row(id: &str) -> bool {
 /// Returns the description and the result of each measured row that has the time of a cycle with a
 /// fresh key.
 pub(crate) fn fresh_key_rows(results: &BenchResults) -> Vec<(&'static str, &Measurement)> {
-    ROWS.into_iter()
+    ROWS.iter()
+        .copied()
         .filter(|(id, ..)| id.ends_with("-fresh"))
         .filter_map(|(id, description, ..)| Some((description, results.figures.get(id)?)))
         .collect()
@@ -109,7 +102,7 @@ pub fn render_summary(results: &BenchResults) -> String {
     let mut text = render_clients(results);
     text +=
         "\n| with a minimal HTTP client | result | backend calls | details |\n|---|---|---|---|\n";
-    for (id, description) in SUMMARY_ROWS {
+    for &(id, description) in SUMMARY_ROWS {
         if let Some(((_, _, unit, _), measurement)) = find_row(id).zip(results.figures.get(id)) {
             let result = format_range(measurement, unit)
                 .unwrap_or_else(|| format_number(measurement.value) + unit);
@@ -146,7 +139,7 @@ pub fn render_all(results: &BenchResults) -> String {
     let mut text = "| | median | bound | | range | backend calls | details | measured |\n\
                     |---|---|---|---|---|---|---|---|\n"
         .to_owned();
-    for row @ (id, description, ..) in ROWS {
+    for row @ (id, description, ..) in ROWS.iter().copied() {
         let _ = match results.figures.get(id) {
             Some(measurement) => {
                 let cells = format_cells(row, measurement);

@@ -22,11 +22,6 @@ use crate::{
 
 pub mod requests;
 
-/// If a sidecar's `environment` has this variable, its value is the program to run instead of the
-/// `pawl-sidecar` that was built with the tests. Benchmarks use it for a wrapper script that
-/// measures the sidecar.
-pub const PROGRAM_ENV_VAR: &str = "PAWL_TEST_SIDECAR";
-
 /// The name of the policy that is generated for a sidecar that is started from a `spec`.
 pub const POLICY_NAME: &str = "test";
 
@@ -280,12 +275,8 @@ fn spawn_process(
     environment: &[(&str, OsString)],
     log_dir: &Path,
 ) -> ChildProcess {
-    let custom_program = environment
-        .iter()
-        .find(|(name, _)| *name == PROGRAM_ENV_VAR);
-    let custom_program = custom_program.map(|(_, path)| path.to_string_lossy().into_owned());
     let program = ProgramSpec {
-        name: custom_program.map_or("pawl-sidecar", |path| path.leak()),
+        name: "pawl-sidecar",
         install_command: "cargo build --workspace --bins",
     };
 

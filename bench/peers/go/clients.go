@@ -37,8 +37,6 @@ func open(kind, address string) client {
 		return openConcurrency(address)
 	case "pgx":
 		return openPgx(address, "SELECT pg_try_advisory_lock("+lockID+")")
-	case "pgx-nextval":
-		return openPgx(address, "SELECT pg_try_advisory_lock("+lockID+") AND nextval('tokens') > 0")
 	case "pgx-wait":
 		return openPgx(address, "SELECT true FROM pg_advisory_lock("+lockID+")")
 	}
@@ -77,7 +75,6 @@ func openConcurrency(address string) client {
 // openPgx takes advisory locks on one connection, with prepared statements.
 func openPgx(url, acquire string) client {
 	connection := must(pgx.Connect(ctx, url))
-	must(connection.Exec(ctx, "CREATE SEQUENCE IF NOT EXISTS tokens"))
 
 	run := func(statement, key string) {
 		var hasSucceeded bool

@@ -13,27 +13,22 @@ use pawl_e2e::{
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
-use super::{postgres, redis_spec, script_calls, stores};
+use super::{redis_spec, script_calls, stores};
 use crate::{
     Error,
     api_client::ApiClient,
     bench::{Bench, to_f64},
     results::Measurement,
-    table::format_number,
 };
 
 const CONNECTIONS: usize = 64;
 const MAX_RETRIES: usize = 300;
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// How many times a lock is renewed within one ttl.
-const RENEWALS_PER_TTL: f64 = 3.0;
-
 /// Measures every kind of server, even if one of them fails.
 pub(super) async fn measure(bench: &mut Bench) -> Result<(), Error> {
     let results = [
         measure_redis(bench).await,
-        measure_postgres(bench).await,
         measure_etcd(bench).await,
         measure_zookeeper(bench).await,
     ];
@@ -92,33 +87,6 @@ async fn measure_request_rate(
 
     release_all(&sidecar, &leases).await?;
     bench.record(row, Measurement::new(per_second, ""))
-}
-
-/// Records the extra CPU time that a renewal of all locks costs Postgres, compared with a renewal
-/// of one lock. The result is rounded to 10 ms, because smaller differences are noise.
-async fn measure_postgres(bench: &mut Bench) -> Result<(), Error> {
-    let ttl = bench.settings.ttl;
-    let server = postgres::start_postgres();
-    let sidecar = start_sidecar(postgres::spec(server.port(), "Advisory"), ttl).await;
-    let millis_per_renewal =
-        async || postgres::cpu_millis(&server, sleep(ttl)).await.1 / RENEWALS_PER_TTL;
-
-    let mut leases = acquire_all(&sidecar, 0..1).await?;
-    sleep(ttl / 2).await;
-    let one_lock_ms = millis_per_renewal().await;
-
-    leases.extend(acquire_all(&sidecar, 1..bench.settings.held_locks).await?);
-    sleep(ttl).await;
-    let all_locks_ms = millis_per_renewal().await;
-    release_all(&sidecar, &leases).await?;
-
-    let details = format!(
-        "{} ms; with one lock {}",
-        format_number(all_locks_ms),
-        format_number(one_lock_ms)
-    );
-    let extra_ms = ((all_locks_ms - one_lock_ms).max(0.0) / 10.0).round() * 10.0;
-    bench.record("postgres-held", Measurement::new(extra_ms, details))
 }
 
 async fn start_sidecar(mut spec: Value, ttl: Duration) -> SidecarProcess {

@@ -44,7 +44,6 @@ pub(super) async fn measure(bench: &mut Bench) -> Result<(), Error> {
             server.port(),
             &[
                 ("fresh", FreshKey, "advisory", "pgx"),
-                ("fresh-nextval", FreshKey, "advisory", "pgx-nextval"),
                 ("fresh-row", FreshKey, "row", "pgx"),
             ],
         ),
@@ -57,7 +56,7 @@ pub(super) async fn measure(bench: &mut Bench) -> Result<(), Error> {
         for (name, sidecar) in [("advisory", &first), ("advisory-2", &second), ("row", &row)] {
             peer.open(name, "lean", sidecar.api).await?;
         }
-        for name in ["pgx", "pgx-nextval", "pgx-wait", "pgx-wait-2"] {
+        for name in ["pgx", "pgx-wait", "pgx-wait-2"] {
             peer.open(name, name.trim_end_matches("-2"), url(port))
                 .await?;
         }
@@ -115,10 +114,7 @@ async fn measure_server_cpu(
 
 /// Returns the output of `work`, and the CPU time in ms that the server's processes have used in
 /// the meantime.
-pub(super) async fn cpu_millis<T>(
-    server: &PostgresServer,
-    work: impl Future<Output = T>,
-) -> (T, f64) {
+async fn cpu_millis<T>(server: &PostgresServer, work: impl Future<Output = T>) -> (T, f64) {
     let read_cpu_nanos = || -> HashMap<String, f64> {
         let pids = server.sql("SELECT pid FROM pg_stat_activity WHERE pid <> pg_backend_pid()");
         let times = pids.into_iter().filter_map(|pid| {

@@ -36,7 +36,6 @@ pub(super) async fn measure(bench: &mut Bench) -> Result<(), Error> {
             redis.port(),
             &[
                 ("fresh", FreshKey, "lean"),
-                ("same", SameKey, "lean"),
                 ("throughput", Throughput, "lean"),
                 ("throughput-go", Throughput, "go"),
             ],

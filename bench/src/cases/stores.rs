@@ -32,11 +32,11 @@ pub(super) async fn measure_etcd(bench: &mut Bench) -> Result<(), Error> {
 pub(super) async fn measure_zookeeper(bench: &mut Bench) -> Result<(), Error> {
     let server = start_zookeeper();
     let peer = PeerProcess::java(bench)?;
-    let names = ("zookeeper", "Curator");
+    let names = ("zookeeper", "curator");
     measure(bench, peer, names, server.port(), zookeeper_spec).await
 }
 
-/// Measures the server on `port`, both one hop away and on the loopback.
+/// Measures the server on `port`, one hop away.
 async fn measure(
     bench: &mut Bench,
     mut peer: PeerProcess,
@@ -44,30 +44,26 @@ async fn measure(
     port: u16,
     spec: fn(u16) -> Value,
 ) -> Result<(), Error> {
-    let (relay_port, _relay) = one_hop_to(port).await?;
+    let (port, _relay) = one_hop_to(port).await?;
+    let sidecar = SidecarProcess::start(&spec(port)).await;
+    peer.open("lean", "lean", sidecar.api).await?;
+    peer.open(theirs, theirs, format!("127.0.0.1:{port}"))
+        .await?;
 
-    for (place, port) in [("local", port), ("hop", relay_port)] {
-        let sidecar = SidecarProcess::start(&spec(port)).await;
-        peer.open("lean", "lean", sidecar.api).await?;
-        peer.open(theirs, theirs, format!("127.0.0.1:{port}"))
-            .await?;
-
-        // Warm up the JIT compilers of Java.
-        for client in ["lean", theirs] {
-            let command = format!("cycles {client} {} 0 0", bench.settings.cycles);
-            peer.send::<3>(&command).await?;
-        }
-
-        let comparison = Comparison {
-            row: &format!("{server}-{place}-fresh"),
-            workload: Workload::FreshKey,
-            ours: "lean",
-            sidecars: &[&sidecar],
-            theirs,
-        };
-        comparison.run(bench, &mut peer).await?;
+    // Warm up the JIT compilers of Java.
+    for client in ["lean", theirs] {
+        let command = format!("cycles {client} {} 0 0", bench.settings.cycles);
+        peer.send::<3>(&command).await?;
     }
-    Ok(())
+
+    let comparison = Comparison {
+        row: &format!("{server}-hop-fresh"),
+        workload: Workload::FreshKey,
+        ours: "lean",
+        sidecars: &[&sidecar],
+        theirs,
+    };
+    comparison.run(bench, &mut peer).await
 }
 
 pub(super) fn start_zookeeper() -> ZookeeperServer {
