@@ -22,12 +22,16 @@ pub struct RunSettings {
     pub(crate) round_duration: Duration,
     /// The number of cycles that are counted. A round with think time has a tenth as many.
     pub(crate) cycles: u32,
-    /// The number of locks for the "10,000 held" rows.
+    /// The number of locks for the "10,000 held" rows, and of keys in the residue case.
     pub(crate) held_locks: u32,
     /// The ttl of those locks.
     pub(crate) ttl: Duration,
     /// The numbers of leases in the growth case.
     pub(crate) growth_steps: &'static [u32],
+    /// The numbers of pods in the fleet case.
+    pub(crate) fleet_sizes: &'static [u16],
+    /// How long the residue case waits for released keys to vanish.
+    pub(crate) residue_timeout: Duration,
 }
 
 impl RunSettings {
@@ -39,6 +43,8 @@ impl RunSettings {
         held_locks: 10_000,
         ttl: Duration::from_secs(10),
         growth_steps: &[1_000, 10_000, 100_000],
+        fleet_sizes: &[10, 50, 100],
+        residue_timeout: Duration::from_mins(20),
     };
 
     /// Just enough to show that each case runs, even in a debug build. The results are meaningless.
@@ -49,6 +55,8 @@ impl RunSettings {
         held_locks: 100,
         ttl: Duration::from_secs(3),
         growth_steps: &[100],
+        fleet_sizes: &[3],
+        residue_timeout: Duration::ZERO,
     };
 }
 

@@ -2,11 +2,14 @@
 //! [table](crate::table).
 
 mod clients;
+mod fleet;
 mod growth;
 mod held;
+mod hot_key;
 mod memory;
 mod postgres;
 mod redis;
+mod residue;
 mod stores;
 
 use std::{net::Ipv4Addr, time::Duration};
@@ -25,6 +28,10 @@ const ONE_HOP: Duration = Duration::from_micros(400);
 pub enum BenchCase {
     /// Cycles of four client libraries on Redis, each against the usual library of its language.
     Clients,
+    /// One key that ten pods compete for, on Redis, Postgres, PgBouncer and etcd.
+    HotKey,
+    /// The load that 10, 50 and 100 idle holders or standbys put on each kind of server.
+    Fleet,
     /// Cycles, throughput and the hand-over on Redis, against redsync.
     Redis,
     /// Cycles and the hand-over on Postgres, against advisory locks with pgx.
@@ -39,6 +46,8 @@ pub enum BenchCase {
     Held,
     /// A sidecar's memory use, startup time and binary size.
     Memory,
+    /// What released keys leave on Redis and Postgres. Waits a quarter of an hour until it is gone.
+    Residue,
 }
 
 impl BenchCase {
@@ -46,6 +55,8 @@ impl BenchCase {
     pub async fn run(self, bench: &mut Bench) -> Result<(), Error> {
         match self {
             Self::Clients => clients::measure(bench).await,
+            Self::HotKey => hot_key::measure(bench).await,
+            Self::Fleet => fleet::measure(bench).await,
             Self::Redis => redis::measure(bench).await,
             Self::Postgres => postgres::measure(bench).await,
             Self::Etcd => stores::measure_etcd(bench).await,
@@ -53,6 +64,7 @@ impl BenchCase {
             Self::Growth => growth::measure(bench).await,
             Self::Held => held::measure(bench).await,
             Self::Memory => memory::measure(bench).await,
+            Self::Residue => residue::measure(bench).await,
         }
     }
 }
@@ -71,6 +83,16 @@ pub(crate) fn policy_spec(backend: Value) -> Value {
 /// Returns a policy spec for the local Redis on `port`.
 pub(crate) fn redis_spec(port: u16) -> Value {
     policy_spec(json!({ "redis": { "url": format!("redis://127.0.0.1:{port}") } }))
+}
+
+/// Returns a numeric field of the server's `INFO`.
+fn redis_info(redis: &RedisServer, field: &str) -> Result<u64, Error> {
+    let info: String = redis.run(&["INFO"]);
+    let value = info
+        .lines()
+        .find_map(|line| line.strip_prefix(field)?.strip_prefix(':'))
+        .ok_or_else(|| format!("INFO has no field {field}"))?;
+    Ok(value.parse()?)
 }
 
 /// Returns how many script commands the server has received so far.

@@ -22,9 +22,15 @@ use crate::{
 /// acquire wait for the previous release. An application does other things between its locks.
 pub(crate) const THINK_TIME: Duration = Duration::from_millis(2);
 
-/// How long [`Workload::HeldKey`] holds each lock. A client's other threads fall asleep meanwhile,
-/// as they do during real work.
+/// How long a single caller holds each lock. A client's other threads fall asleep meanwhile, as they
+/// do during real work.
 const HOLD_TIME: Duration = Duration::from_millis(1);
+
+/// The number of pods in [`Workload::HotKey`].
+pub(crate) const HOT_KEY_PODS: usize = 10;
+
+/// How long each of those pods holds the key.
+const HOT_KEY_HOLD_TIME: Duration = Duration::from_millis(2);
 
 /// The number of callers in [`Workload::Throughput`].
 const CONNECTIONS: usize = 64;
@@ -37,14 +43,14 @@ const SETTLE_TIME: Duration = Duration::from_millis(1_200);
 pub(crate) enum Workload {
     /// One caller with think time, and a fresh key each time. The result is a time.
     FreshKey,
-    /// The same, with a short pause before each release.
-    HeldKey,
     /// One caller with think time, and one key.
     SameKey,
     /// Many callers without think time, and a fresh key each time. The result is a rate.
     Throughput,
     /// The clients `NAME` and `NAME-2` pass a key back and forth. The result is a time.
     Handover,
+    /// The clients `NAME-0`, `NAME-1` and so on compete for one key. The result is a rate.
+    HotKey,
 }
 
 /// One row to measure.
@@ -61,13 +67,13 @@ pub(crate) struct Comparison<'a> {
 }
 
 /// The result of one client's round.
-#[derive(Clone, Copy, Debug)]
+#[derive(Debug)]
 struct Round {
     cycles: f64,
     /// The median time in µs, or the cycles per second.
     value: f64,
-    /// The median times of the acquire and of the release, if they were measured.
-    parts: Option<[f64; 2]>,
+    /// The result in words.
+    description: String,
 }
 
 impl Comparison<'_> {
@@ -95,7 +101,7 @@ impl Comparison<'_> {
         let mut ratios: Vec<f64> = std::iter::zip(&ours, &theirs)
             .map(|(ours, theirs)| ours.value / theirs.value)
             .collect();
-        let [ours, theirs] = [ours, theirs].map(|rounds| self.workload.describe(&rounds));
+        let [ours, theirs] = [ours, theirs].map(describe_median_round);
         let details = format!("{ours}; {} {theirs}", self.theirs);
 
         let mut measurement = Measurement::new(median(&mut ratios), details);
@@ -117,34 +123,49 @@ impl Comparison<'_> {
         settings: RunSettings,
     ) -> Result<Round, Error> {
         let millis = settings.round_duration.as_millis();
-        let (cycles, value, parts) = match self.workload {
-            Workload::FreshKey | Workload::HeldKey | Workload::SameKey => {
+        let (cycles, value, description) = match self.workload {
+            Workload::FreshKey | Workload::SameKey => {
                 let is_same_key = self.workload == Workload::SameKey;
                 let key = if is_same_key { self.row } else { "" };
                 let (count, think_us) = (settings.cycles / 10, THINK_TIME.as_micros());
-                let is_held = self.workload == Workload::HeldKey;
-                let hold_us = if is_held { HOLD_TIME.as_micros() } else { 0 };
+                let hold_us = HOLD_TIME.as_micros();
 
                 let command = format!("cycles {client} {count} {think_us} {hold_us} {key}");
                 let [acquire, release, total] = peer.send(&command).await?;
-                (f64::from(count), total, Some([acquire, release]))
+                let parts = [acquire, release].map(format_number).join(" + ");
+                (f64::from(count), total, format!("{parts} µs"))
             }
             Workload::Throughput => {
                 let command = format!("load {client} {CONNECTIONS} {millis}");
                 let [cycles] = peer.send(&command).await?;
-                (cycles, cycles / settings.round_duration.as_secs_f64(), None)
+                let rate = cycles / settings.round_duration.as_secs_f64();
+                (cycles, rate, format!("{rate:.0} cycles/s"))
             }
             Workload::Handover => {
                 let command = format!("handover {client} {client}-2 {millis}");
                 let [cycles, time] = peer.send(&command).await?;
-                (cycles, time, None)
+                (cycles, time, format!("{time:.0} µs"))
+            }
+            Workload::HotKey => {
+                // The round is longer, so that it can show a pod that starves.
+                let millis = 3 * millis;
+                let hold_us = HOT_KEY_HOLD_TIME.as_micros();
+                let command = format!("contend {client} {HOT_KEY_PODS} {hold_us} {millis}");
+                let [grants, seconds, wait_ms] = peer.send(&command).await?;
+
+                let rate = grants / seconds;
+                (
+                    grants,
+                    rate,
+                    format!("{rate:.0} grants/s, longest wait {wait_ms:.0} ms"),
+                )
             }
         };
 
         Ok(Round {
             cycles,
             value,
-            parts,
+            description,
         })
     }
 }
@@ -154,6 +175,8 @@ impl Workload {
     pub(crate) fn check_acquires(self, per_cycle: f64) -> Result<(), String> {
         let (is_plausible, expected) = match self {
             Self::SameKey => (per_cycle <= 0.25, "at most 0.25"),
+            // The first pod may reuse its hold until it learns of the others.
+            Self::HotKey => (per_cycle >= 0.9, "at least 0.9"),
             _ => (per_cycle >= 0.99, "at least 1"),
         };
         if is_plausible {
@@ -165,19 +188,11 @@ impl Workload {
              {per_cycle:.2}"
         ))
     }
+}
 
-    /// Describes a client's median round.
-    fn describe(self, rounds: &[Round]) -> String {
-        let mut rounds = rounds.to_vec();
-        rounds.sort_by(|a, b| a.value.total_cmp(&b.value));
-        let round = rounds[rounds.len() / 2];
-
-        match (self, round.parts) {
-            (_, Some(parts)) => format!("{} µs", parts.map(format_number).join(" + ")),
-            (Self::Throughput, None) => format!("{} cycles/s", format_number(round.value)),
-            (_, None) => format!("{} µs", format_number(round.value)),
-        }
-    }
+fn describe_median_round(mut rounds: Vec<Round>) -> String {
+    rounds.sort_by(|a, b| a.value.total_cmp(&b.value));
+    rounds.swap_remove(rounds.len() / 2).description
 }
 
 #[cfg(test)]

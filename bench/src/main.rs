@@ -40,8 +40,7 @@ struct Arguments {
 
 #[derive(Subcommand)]
 enum BenchCommand {
-    /// Writes the results into docs/performance.md and docs/development/measurements.md. Rows
-    /// without a new result keep their figures.
+    /// Writes the results into the documentation. Rows without a new result keep their figures.
     Publish {
         /// The documentation directory.
         #[arg(long, default_value = "docs")]

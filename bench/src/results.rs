@@ -14,9 +14,10 @@ type TableRenderer = fn(&BenchResults) -> String;
 type ChartRenderer = fn(&BenchResults) -> Result<String, Error>;
 
 /// The pages in `docs`, each with the function that renders its table.
-const PAGES: [(&str, TableRenderer); 2] = [
+const PAGES: [(&str, TableRenderer); 3] = [
     ("performance.md", table::render_summary),
     ("development/measurements.md", table::render_all),
+    ("development/scale.md", table::render_fleet),
 ];
 
 /// The charts in `docs`, each with the function that draws it.
@@ -39,6 +40,37 @@ pub struct BenchResults {
     /// The results of the growth case, keyed by the name of the server.
     #[serde(default)]
     pub growth: BTreeMap<String, Vec<GrowthPoint>>,
+    /// The results of the fleet case. Those of one server and role are adjacent, and ordered by size.
+    #[serde(default)]
+    pub fleet: Vec<FleetLoad>,
+}
+
+/// What the pods of an idle fleet do.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+pub enum FleetRole {
+    /// Each holds a key of its own.
+    Holders,
+    /// One holds a key, and all others wait for it.
+    Standbys,
+}
+
+/// The load that an idle fleet puts on its server.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct FleetLoad {
+    /// The name of the server.
+    pub server: String,
+    /// What the pods do.
+    pub role: FleetRole,
+    /// The number of sidecars.
+    pub pods: u16,
+    /// Their open connections.
+    pub connections: usize,
+    /// Their backend calls per second, without health checks.
+    pub calls: f64,
+    /// The server's writes per second.
+    pub writes: f64,
+    /// The traffic in both directions, in kB per second.
+    pub kilobytes: f64,
 }
 
 /// What a sidecar needs for a number of leases.
@@ -123,7 +155,7 @@ impl BenchResults {
 /// keep their published values.
 pub fn publish(from: &Path, docs: &Path) -> Result<(), Error> {
     let new = BenchResults::read(from)?;
-    if new.figures.is_empty() && new.growth.is_empty() {
+    if new.figures.is_empty() && new.growth.is_empty() && new.fleet.is_empty() {
         return Err(format!("no results in {}: run `make bench` first", from.display()).into());
     }
 
@@ -133,6 +165,9 @@ pub fn publish(from: &Path, docs: &Path) -> Result<(), Error> {
     published.figures.extend(new.figures);
     published.figures.retain(|id, _| table::has_row(id));
     published.growth.extend(new.growth);
+    if !new.fleet.is_empty() {
+        published.fleet = new.fleet;
+    }
 
     for (page, table) in PAGES {
         let page = docs.join(page);
@@ -178,8 +213,8 @@ mod tests {
         for dir in ["performance", "development"] {
             fs::create_dir(docs.path().join(dir)).unwrap();
         }
-        let [short, page] = PAGES.map(|(name, _)| docs.path().join(name));
-        for page in [&short, &page] {
+        let [short, page, scale] = PAGES.map(|(name, _)| docs.path().join(name));
+        for page in [&short, &page, &scale] {
             fs::write(page, format!("a\n{START_MARKER}old\n{END_MARKER}\nb")).unwrap();
         }
 

@@ -5,7 +5,10 @@ use std::fmt::Write as _;
 
 use TargetBound::{AtLeast, AtMost, Unbounded};
 
-use crate::results::{BenchResults, Measurement, SidecarUsage};
+use crate::{
+    bench::to_f64,
+    results::{BenchResults, FleetLoad, FleetRole, Measurement, SidecarUsage},
+};
 
 /// The target that a row's result should meet.
 #[derive(Clone, Copy)]
@@ -28,6 +31,10 @@ const ROWS: &[TableRow] = &[
     ("node-local-fresh", "Node.js client, loopback: fresh key", "x", Unbounded),
     ("java-local-fresh", "Java client, loopback: fresh key", "x", Unbounded),
     ("go-local-fresh", "Go client, loopback: fresh key", "x", Unbounded),
+    ("redis-hot", "Redis, one hop: throughput of a hot key", "x", Unbounded),
+    ("postgres-hot", "Postgres, one hop: throughput of a hot key", "x", Unbounded),
+    ("pgbouncer-hot", "PgBouncer, one hop: throughput of a hot key", "x", Unbounded),
+    ("etcd-hot", "etcd, one hop: throughput of a hot key", "x", Unbounded),
     ("redis-hop-fresh", "Redis, one hop: fresh key", "x", AtMost(0.75)),
     ("redis-hop-same", "Redis, one hop: same key", "x", Unbounded),
     ("redis-hop-handover", "Redis, one hop: hand-over", "x", AtMost(0.05)),
@@ -40,12 +47,16 @@ const ROWS: &[TableRow] = &[
     ("postgres-hop-handover", "Postgres, one hop: hand-over", "x", AtMost(4.0)),
     ("postgres-local-fresh", "Postgres, loopback: fresh key", "x", Unbounded),
     ("postgres-local-fresh-row", "Postgres, loopback: fresh key, mode Row", "x", Unbounded),
-    ("postgres-cpu", "Postgres: the server's CPU time for a fresh key", "x", Unbounded),
+    ("postgres-cpu", "Postgres: the server's CPU time for a lock of 20 ms", "x", Unbounded),
+    ("postgres-statements", "Postgres: statements for a lock of 20 ms", "", Unbounded),
+    ("postgres-statements-row", "Postgres: the same, mode Row", "", Unbounded),
     ("etcd-hop-fresh", "etcd, one hop: fresh key", "x", AtMost(1.15)),
     ("zookeeper-hop-fresh", "ZooKeeper, one hop: fresh key", "x", AtMost(1.15)),
     ("redis-held", "10,000 held: Redis", " scripts/s", AtMost(30.0)),
     ("etcd-held", "10,000 held: etcd", " writes/s", AtMost(2.0)),
     ("zookeeper-held", "10,000 held: ZooKeeper", " writes/s", AtMost(2.0)),
+    ("redis-residue", "Redis: a released key is gone after", " min", Unbounded),
+    ("postgres-residue", "Postgres: a released key is gone after", " min", Unbounded),
     ("memory-idle", "Resident memory when idle", " MiB", Unbounded),
     ("ready", "Ready after the start", " ms", AtMost(20.0)),
     ("program", "Size of the program", " MB", Unbounded),
@@ -62,19 +73,19 @@ const CLIENTS: [(&str, &str, &str); 4] = [
 /// The ids of the rows in the summary for users, with descriptions that need no further context.
 #[rustfmt::skip]
 const SUMMARY_ROWS: &[(&str, &str)] = &[
-    ("redis-hop-fresh", "A cycle on Redis, one hop away"),
-    ("redis-hop-same", "The same key again"),
+    ("redis-hop-same", "The same key again and again, on Redis one hop away"),
     ("redis-hop-handover", "From a release to a waiter in another pod, on Redis"),
-    ("redis-local-fresh", "A cycle on Redis on the same machine"),
-    ("redis-local-throughput", "Throughput of 64 callers there (more is better)"),
-    ("redis-local-throughput-go", "The same with the Go client"),
     ("postgres-hop-fresh", "A cycle on Postgres, one hop away"),
     ("postgres-hop-handover", "From a release to a waiter, on Postgres"),
     ("postgres-local-fresh", "A cycle on Postgres on the same machine"),
     ("postgres-local-fresh-row", "The same in mode Row"),
-    ("postgres-cpu", "The CPU time of Postgres for a cycle"),
+    ("postgres-cpu", "The CPU time of Postgres for a lock of 20 ms"),
+    ("postgres-statements", "Its statements, against 2 for an advisory lock"),
+    ("postgres-statements-row", "Its statements in mode Row"),
     ("etcd-hop-fresh", "A cycle on etcd, one hop away"),
     ("zookeeper-hop-fresh", "A cycle on ZooKeeper, one hop away"),
+    ("redis-residue", "Until a released key is gone from Redis"),
+    ("postgres-residue", "Until it is gone from Postgres"),
     ("memory-idle", "Resident memory of an idle sidecar"),
     ("ready", "From the start of a sidecar until it is ready"),
 ];
@@ -99,7 +110,7 @@ pub(crate) fn fresh_key_rows(results: &BenchResults) -> Vec<(&'static str, &Meas
 
 /// Renders the summary for users as Markdown, without targets.
 pub fn render_summary(results: &BenchResults) -> String {
-    let mut text = render_clients(results);
+    let mut text = render_clients(results) + &render_hot_keys(results);
     text +=
         "\n| with a minimal HTTP client | result | backend calls | details |\n|---|---|---|---|\n";
     for &(id, description) in SUMMARY_ROWS {
@@ -124,14 +135,63 @@ fn render_clients(results: &BenchResults) -> String {
     for (prefix, language, reference) in CLIENTS {
         let [hop, local] = ["hop", "local"].map(|place| {
             let measurement = results.figures.get(&format!("{prefix}-{place}-fresh"))?;
-            let (median, range) = (measurement.value, format_range(measurement, "x")?);
-            Some(format!("**{}x** ({range})", format_number(median)))
+            Some(format_ratio(measurement))
         });
         if let Some((hop, local)) = hop.zip(local) {
             let _ = writeln!(text, "| {language} | {reference} | {hop} | {local} |");
         }
     }
     text
+}
+
+fn render_hot_keys(results: &BenchResults) -> String {
+    let mut text = "\n| ten pods want one key | grants a second (more is better) | details |\n\
+                    |---|---|---|\n"
+        .to_owned();
+
+    for server in ["Redis", "Postgres", "PgBouncer", "etcd"] {
+        let id = format!("{}-hot", server.to_lowercase());
+        if let Some(measurement) = results.figures.get(&id) {
+            let ratio = format_ratio(measurement);
+            let _ = writeln!(text, "| {server} | {ratio} | {} |", measurement.details);
+        }
+    }
+    text
+}
+
+/// Renders the load of idle fleets as Markdown, and extrapolates that of holders.
+pub fn render_fleet(results: &BenchResults) -> String {
+    const COLUMNS: &str =
+        "pods | connections | calls/s | writes/s | kB/s |\n|---|---|---|---|---|---|";
+
+    let mut holders = format!("| holders | {COLUMNS}\n");
+    let mut standbys = format!("| standbys | {COLUMNS}\n");
+    let mut estimates = format!("| holders, estimated | {COLUMNS}\n");
+
+    for loads in results
+        .fleet
+        .chunk_by(|a, b| a.server == b.server && a.role == b.role)
+    {
+        let measured = loads.iter().map(|load| format_load(load, load.pods));
+        let largest = &loads[loads.len() - 1];
+        match largest.role {
+            FleetRole::Standbys => standbys.extend(measured),
+            FleetRole::Holders => {
+                holders.extend(measured);
+                estimates.extend([1_000, 10_000].map(|pods| format_load(largest, pods)));
+            }
+        }
+    }
+    [holders, standbys, estimates].join("\n")
+}
+
+/// Formats a row of a table with `load`, scaled in proportion to `pods`.
+fn format_load(load: &FleetLoad, pods: u16) -> String {
+    let factor = f64::from(pods) / f64::from(load.pods);
+    let connections = to_f64(load.connections as u64);
+    let figures = [connections, load.calls, load.writes, load.kilobytes];
+    let cells = figures.map(|figure| format_number(figure * factor));
+    format!("| {} | {pods} | {} |\n", load.server, cells.join(" | "))
 }
 
 /// Renders all rows, and the growth of a sidecar, as Markdown.
@@ -179,6 +239,12 @@ fn render_growth(results: &BenchResults) -> String {
         }
     }
     text
+}
+
+/// Formats the median of a ratio, followed by its range.
+fn format_ratio(measurement: &Measurement) -> String {
+    let range = format_range(measurement, "x").unwrap_or_default();
+    format!("**{}x** ({range})", format_number(measurement.value))
 }
 
 fn format_range(measurement: &Measurement, unit: &str) -> Option<String> {

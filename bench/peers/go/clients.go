@@ -39,6 +39,8 @@ func open(kind, address string) client {
 		return openPgx(address, "SELECT pg_try_advisory_lock("+lockID+")")
 	case "pgx-wait":
 		return openPgx(address, "SELECT true FROM pg_advisory_lock("+lockID+")")
+	case "pgx-transaction":
+		return openPooledPgx(address)
 	}
 	log.Fatal("no such kind of client: ", kind)
 	return nil
@@ -86,5 +88,15 @@ func openPgx(url, acquire string) client {
 	return func(_ int, key string) func() {
 		run(acquire, key)
 		return func() { run("SELECT pg_advisory_unlock(hashtextextended($1, 0))", key) }
+	}
+}
+
+// openPooledPgx takes advisory locks that end with their transaction, which is the only kind that
+// works through a pooler in transaction mode. The acquire and the release take one round trip each.
+func openPooledPgx(url string) client {
+	connection := must(pgx.Connect(ctx, url+"?default_query_exec_mode=simple_protocol"))
+	return func(_ int, key string) func() {
+		must(connection.Exec(ctx, "BEGIN; SELECT pg_advisory_xact_lock(hashtextextended($1, 0))", key))
+		return func() { must(connection.Exec(ctx, "COMMIT")) }
 	}
 }

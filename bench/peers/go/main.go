@@ -6,6 +6,7 @@
 //	cycles NAME COUNT THINK HOLD [KEY]   median µs of an acquire, of a release, and of both
 //	load NAME CONNECTIONS MILLIS         number of cycles, each on a fresh key
 //	handover NAME NAME MILLIS            number of hand-overs, and their median µs
+//	contend NAME PODS HOLD MILLIS        grants to NAME-0, NAME-1, …, seconds, longest wait in ms
 //
 // THINK and HOLD are the µs before each acquire and before each release. Neither is measured.
 package main
@@ -34,6 +35,12 @@ func main() {
 			results = load(clients[words[1]], number(words[2]), millis(words[3]))
 		case "handover":
 			results = handover(clients[words[1]], clients[words[2]], millis(words[3]))
+		case "contend":
+			var pods []client
+			for pod := range number(words[2]) {
+				pods = append(pods, clients[fmt.Sprintf("%s-%d", words[1], pod)])
+			}
+			results = contend(pods, micros(words[3]), millis(words[4]))
 		default:
 			log.Fatal("no such command: ", words[0])
 		}

@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"log"
 	"os"
 	"slices"
 	"sync"
@@ -97,4 +98,32 @@ func handover(holder, waiter client, duration time.Duration) []any {
 	}
 	release()
 	return []any{len(times), medianMicros(times)}
+}
+
+// contend lets all pods compete for one key. Each starts its next acquire right after its release.
+func contend(pods []client, holdTime, duration time.Duration) []any {
+	key := freshKey()
+	start := time.Now()
+	var callers sync.WaitGroup
+	var inside sync.Mutex
+	var waits []time.Duration
+
+	for _, lock := range pods {
+		callers.Go(func() {
+			for time.Since(start) < duration {
+				requestedAt := time.Now()
+				release := lock(0, key)
+				if !inside.TryLock() {
+					log.Fatal("the key has two holders")
+				}
+
+				waits = append(waits, time.Since(requestedAt))
+				time.Sleep(holdTime)
+				inside.Unlock()
+				release()
+			}
+		})
+	}
+	callers.Wait()
+	return []any{len(waits), time.Since(start).Seconds(), slices.Max(waits).Milliseconds()}
 }

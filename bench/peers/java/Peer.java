@@ -4,9 +4,14 @@ import java.io.IOException;
 import java.io.InputStream;
 import java.net.Socket;
 import java.nio.charset.StandardCharsets;
+import java.util.ArrayList;
 import java.util.Arrays;
 import java.util.HashMap;
+import java.util.List;
+import java.util.LongSummaryStatistics;
 import java.util.Scanner;
+import java.util.concurrent.FutureTask;
+import java.util.concurrent.Semaphore;
 import java.util.concurrent.locks.LockSupport;
 import org.apache.curator.framework.CuratorFrameworkFactory;
 import org.apache.curator.framework.recipes.locks.InterProcessMutex;
@@ -16,7 +21,7 @@ import org.redisson.config.Config;
 
 /**
  * Runs and times the cycles of several lock clients for Java in one process. It has the commands
- * {@code open} and {@code cycles} of the Go program next to it.
+ * {@code open}, {@code cycles} and {@code contend} of the Go program next to it.
  */
 final class Peer {
   /** Acquires a key, and returns what releases it. */
@@ -28,12 +33,26 @@ final class Peer {
   private static long lastKey;
 
   public static void main(String[] args) throws Exception {
+    // The threads of the clients would keep the program running after an error.
+    Thread.currentThread().setUncaughtExceptionHandler((thread, error) -> {
+      error.printStackTrace();
+      System.exit(1);
+    });
+
     var clients = new HashMap<String, Client>();
     for (var lines = new Scanner(System.in); lines.hasNextLine(); ) {
       String[] words = lines.nextLine().split(" ");
       if (words[0].equals("open")) {
         clients.put(words[1], open(words[2], words[3]));
         System.out.println("done");
+      } else if (words[0].equals("contend")) {
+        var pods = new ArrayList<Client>();
+        for (int pod = 0; pod < Integer.parseInt(words[2]); pod++) {
+          pods.add(clients.get(words[1] + "-" + pod));
+        }
+        long holdNanos = Long.parseLong(words[3]) * 1000;
+        long durationNanos = Long.parseLong(words[4]) * 1_000_000;
+        System.out.println("done " + contend(pods, holdNanos, durationNanos));
       } else {
         int count = Integer.parseInt(words[2]);
         long thinkNanos = Long.parseLong(words[3]) * 1000;
@@ -63,7 +82,7 @@ final class Peer {
     long[] totals = new long[count];
 
     for (int i = 0; i < count; i++) {
-      String key = sameKey != null ? sameKey : "fresh/" + PID + "/" + ++lastKey;
+      String key = sameKey != null ? sameKey : freshKey();
       LockSupport.parkNanos(thinkNanos);
 
       long start = System.nanoTime();
@@ -77,6 +96,44 @@ final class Peer {
       totals[i] = acquires[i] + releases[i];
     }
     return medianMicros(acquires) + " " + medianMicros(releases) + " " + medianMicros(totals);
+  }
+
+  private static String contend(List<Client> pods, long holdNanos, long durationNanos)
+      throws Exception {
+    String key = freshKey();
+    long start = System.nanoTime();
+    var inside = new Semaphore(1);
+    var waits = new LongSummaryStatistics();
+
+    var callers = new ArrayList<FutureTask<Void>>();
+    for (Client pod : pods) {
+      var caller = new FutureTask<Void>(() -> {
+        while (System.nanoTime() - start < durationNanos) {
+          long requestedAt = System.nanoTime();
+          try (AutoCloseable lock = pod.lock(key)) {
+            if (!inside.tryAcquire()) {
+              throw new IllegalStateException("the key has two holders");
+            }
+
+            waits.accept(System.nanoTime() - requestedAt);
+            LockSupport.parkNanos(holdNanos);
+            inside.release();
+          }
+        }
+        return null;
+      });
+      callers.add(caller);
+      new Thread(caller).start();
+    }
+
+    for (var caller : callers) {
+      caller.get();
+    }
+    return waits.getCount() + " " + (System.nanoTime() - start) / 1e9 + " " + waits.getMax() / 1e6;
+  }
+
+  private static String freshKey() {
+    return "fresh/" + PID + "/" + ++lastKey;
   }
 
   private static double medianMicros(long[] nanos) {

@@ -46,7 +46,7 @@ pub(super) async fn measure(bench: &mut Bench) -> Result<(), Error> {
 
             let comparison = Comparison {
                 row: &format!("{language}-{place}-fresh"),
-                workload: Workload::HeldKey,
+                workload: Workload::FreshKey,
                 ours: "pawl",
                 sidecars: &[&sidecar],
                 theirs,

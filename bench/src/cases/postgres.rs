@@ -12,7 +12,7 @@ use tokio::time::sleep;
 use super::{one_hop_to, policy_spec};
 use crate::{
     Error,
-    bench::Bench,
+    bench::{Bench, to_f64},
     compare::{
         Comparison,
         Workload::{FreshKey, Handover, SameKey},
@@ -22,6 +22,13 @@ use crate::{
     results::Measurement,
     table::format_number,
 };
+
+/// The number of PgBouncer's connections to the server, which is its default.
+pub(super) const POOL_SIZE: u32 = 20;
+
+/// The hold time and the think time of the cycles whose cost at the server is measured. It is long
+/// enough for mode Advisory to show each lock in `pg_locks`.
+const WORK_TIME: Duration = Duration::from_millis(20);
 
 pub(super) async fn measure(bench: &mut Bench) -> Result<(), Error> {
     let server = start_postgres();
@@ -76,6 +83,41 @@ pub(super) async fn measure(bench: &mut Bench) -> Result<(), Error> {
             measure_server_cpu(bench, &server, &mut peer, &first).await?;
         }
     }
+
+    count_statements(bench, "postgres-statements", "Advisory").await?;
+    count_statements(bench, "postgres-statements-row", "Row").await
+}
+
+/// Counts the statements of a cycle in the server's log, including those sent in the background.
+async fn count_statements(bench: &mut Bench, row: &str, mode: &str) -> Result<(), Error> {
+    let server = PostgresServer::start(PostgresOptions {
+        settings: vec![("log_statement", "all".to_owned())],
+        ..PostgresOptions::default()
+    });
+    let logged = || {
+        let log = server.log();
+        log.matches("LOG:  statement: ").count() + log.matches("LOG:  execute ").count()
+    };
+
+    let sidecar = SidecarProcess::start(&spec(server.port(), mode)).await;
+    let mut peer = PeerProcess::go(bench)?;
+    peer.open("pawl", "pawl", sidecar.api).await?;
+    run_working_cycles(&mut peer, "pawl", 1).await?;
+
+    let cycles = bench.settings.cycles / 10;
+    let before = logged();
+    run_working_cycles(&mut peer, "pawl", cycles).await?;
+    let statements = to_f64((logged() - before) as u64) / f64::from(cycles);
+    bench.record(row, Measurement::new(statements, ""))
+}
+
+/// Runs cycles of [`WORK_TIME`], and gives the sidecar time to send the last release.
+async fn run_working_cycles(peer: &mut PeerProcess, client: &str, count: u32) -> Result<(), Error> {
+    let micros = WORK_TIME.as_micros();
+    let command = format!("cycles {client} {count} {micros} {micros}");
+    peer.send::<3>(&command).await?;
+
+    sleep(WORK_TIME).await;
     Ok(())
 }
 
@@ -86,18 +128,12 @@ async fn measure_server_cpu(
     peer: &mut PeerProcess,
     sidecar: &SidecarProcess,
 ) -> Result<(), Error> {
-    let cycles = bench.settings.cycles * 5;
+    let cycles = bench.settings.cycles / 5;
     let calls_before = BackendCalls::of(&[sidecar]).await?;
 
     let mut micros = Vec::new();
     for client in ["advisory", "pgx"] {
-        let work = async {
-            let command = format!("cycles {client} {cycles} 0 0");
-            let result = peer.send::<3>(&command).await;
-            // Include the releases of the keys that the sidecar has retained.
-            sleep(Duration::from_millis(1_200)).await;
-            result
-        };
+        let work = run_working_cycles(peer, client, cycles);
         let (result, millis) = cpu_millis(server, work).await;
         result?;
         micros.push(millis * 1e3 / f64::from(cycles));
@@ -153,6 +189,11 @@ pub(super) fn spec(port: u16, mode: &str) -> Value {
     policy_spec(json!({ "postgres": { "url": url(port), "mode": mode } }))
 }
 
-fn url(port: u16) -> String {
+/// Runs a query that returns one number.
+pub(super) fn query_count(server: &PostgresServer, query: &str) -> Result<u64, Error> {
+    Ok(server.try_sql(query)?.concat().parse()?)
+}
+
+pub(super) fn url(port: u16) -> String {
     format!("postgres://postgres@127.0.0.1:{port}/postgres")
 }

@@ -40,7 +40,7 @@ impl PgBouncer {
             "[databases]\npostgres = host=127.0.0.1 port={} dbname=postgres user=postgres\n\
              [pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\n\
              auth_type = any\npool_mode = {pool_mode}\ndefault_pool_size = {pool_size}\n\
-             max_client_conn = 200\nserver_login_retry = 1\n",
+             max_client_conn = 500\nserver_login_retry = 1\n",
             server.port()
         );
         fs::write(&config_file, config).expect("the settings can be written");

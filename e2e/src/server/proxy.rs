@@ -3,7 +3,7 @@
 use std::{
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicU8, AtomicUsize, Ordering},
+        atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -67,6 +67,8 @@ struct ProxyState {
     /// How often [`ProxyFault::DelayExisting`] has been set. Used like `stall_count`.
     delay_count: AtomicUsize,
     accepted: AtomicUsize,
+    open: AtomicUsize,
+    forwarded_bytes: AtomicU64,
     /// Notified to close all open connections.
     close: Notify,
     /// Notified when the fault changes.
@@ -91,6 +93,8 @@ impl TcpProxy {
             stall_count: AtomicUsize::new(0),
             delay_count: AtomicUsize::new(0),
             accepted: AtomicUsize::new(0),
+            open: AtomicUsize::new(0),
+            forwarded_bytes: AtomicU64::new(0),
             close: Notify::new(),
             fault_changed: Notify::new(),
             port_rewrites: OnceLock::new(),
@@ -114,6 +118,16 @@ impl TcpProxy {
     /// The number of connections accepted so far.
     pub fn accepted_count(&self) -> usize {
         self.shared.accepted.load(Ordering::Relaxed)
+    }
+
+    /// The number of connections that are open now.
+    pub fn open_count(&self) -> usize {
+        self.shared.open.load(Ordering::Relaxed)
+    }
+
+    /// The number of bytes forwarded so far, in both directions.
+    pub fn forwarded_bytes(&self) -> u64 {
+        self.shared.forwarded_bytes.load(Ordering::Relaxed)
     }
 
     /// Rewrites port numbers in responses, given pairs of a port and its replacement.
@@ -203,11 +217,13 @@ async fn serve(client: TcpStream, server: TcpStream, shared: Arc<ProxyState>) {
 
     let forward_data =
         |from, to, direction| forward(from, to, &shared, initial_stalls, initial_delays, direction);
+    shared.open.fetch_add(1, Ordering::Relaxed);
     tokio::select! {
         () = forward_data(from_client, to_server, DataDirection::Request) => {}
         () = forward_data(from_server, to_client, DataDirection::Response) => {}
         () = shared.close.notified() => {}
     }
+    shared.open.fetch_sub(1, Ordering::Relaxed);
 }
 
 /// Forwards one direction of a connection, subject to the current fault.
@@ -244,6 +260,9 @@ async fn forward(
         if is_response && let Some(ports) = shared.port_rewrites.get() {
             replace_ports(&mut buffer[..count], ports);
         }
+        shared
+            .forwarded_bytes
+            .fetch_add(count as u64, Ordering::Relaxed);
         if to.write_all(&buffer[..count]).await.is_err() {
             return;
         }
