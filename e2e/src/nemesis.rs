@@ -26,8 +26,8 @@ use crate::{
     history::{
         self, HistoryEntry, HistoryEvent, HistoryStats, NO_LEASE,
         checker::{
-            GuaranteeLevel, Violation, count_free_try_locks, find_unused_permits, find_violations,
-            may_have_leftovers, may_lose_marks,
+            GuaranteeLevel, Violation, count_free_try_locks, count_permit_waits,
+            find_unused_permits, find_violations, may_have_leftovers, may_lose_marks,
         },
     },
     http::HttpConnection,
@@ -95,6 +95,8 @@ pub struct RoundReport {
     pub stats: HistoryStats,
     /// The number of try-locks on a free key with no recent fault. These must be granted.
     pub free_try_locks: usize,
+    /// The number of requests that were checked for a permit that stayed unused.
+    pub permit_waits: usize,
     /// The number of successful runs of the cron job.
     pub cron_runs: usize,
     /// How long the round took.
@@ -169,6 +171,7 @@ impl Nemesis {
             violations,
             cron_runs: cron.marked_runs(),
             free_try_locks: count_free_try_locks(&history),
+            permit_waits: count_permit_waits(&history),
             duration: Duration::from_micros(context.now()),
             plan,
         }
@@ -296,8 +299,8 @@ impl RoundReport {
     /// At least one acquire must have been granted, and at least one must have failed because of a
     /// fault. A [lossy](RoundPlan::lossy) round is short, and for it a lost lease is enough too. In
     /// other rounds, a resource must also have rejected a late write and, unless the machine
-    /// stalled, there must have been enough grants, writes, try-locks on free keys and runs of the
-    /// cron job.
+    /// stalled, there must have been enough grants, writes, try-locks on free keys, waits for
+    /// permits and runs of the cron job.
     pub fn is_meaningful(&self) -> bool {
         let HistoryStats {
             granted,
@@ -314,6 +317,7 @@ impl RoundReport {
             || granted > 50
                 && applied_writes > 50
                 && self.free_try_locks >= MIN_FREE_TRY_LOCKS
+                && self.permit_waits > 0
                 && self.cron_runs > 0;
 
         let has_effect = failed > 0 || is_lossy && lost > 0;
@@ -327,6 +331,7 @@ impl fmt::Display for RoundReport {
             plan,
             stats,
             free_try_locks,
+            permit_waits,
             cron_runs,
             duration,
             violations,
@@ -334,7 +339,8 @@ impl fmt::Display for RoundReport {
 
         writeln!(
             f,
-            "seed {} ({:?}), {} s: {stats:?}, {free_try_locks} tries on free keys, {cron_runs} cron runs",
+            "seed {} ({:?}), {} s: {stats:?}, {free_try_locks} tries on free keys, \
+             {permit_waits} waits for permits, {cron_runs} cron runs",
             plan.seed,
             plan.level,
             duration.as_secs()

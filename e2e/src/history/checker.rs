@@ -11,7 +11,7 @@ use pawl_lock::token::LEASES_PER_HOLD;
 
 use super::{HistoryEntry, HistoryEvent, ReportedExpiry};
 
-pub use permits::find_unused_permits;
+pub use permits::{count_permit_waits, find_unused_permits};
 pub use runs::may_lose_marks;
 pub use violation::Violation;
 
@@ -55,6 +55,8 @@ const STARVATION_THRESHOLD: usize = 8;
 const DATA_LOSS_FAULTS: [&str; 3] = ["WipeAllServers", "FlushAllServers", "LoseWrites"];
 /// The longest ttl on the backends that have these faults.
 const MAX_TTL_US: u64 = 4_000_000;
+/// How long a grant may take from the server to its caller, in microseconds.
+const DELIVERY_TIME_US: u64 = 250_000;
 /// The reasons for a loss that indicate a failure, as opposed to a lease that reached one of its
 /// own limits.
 const FAILURE_REASONS: [&str; 4] = ["expired", "not_owner", "session_lost", "policy_removed"];
@@ -204,8 +206,10 @@ fn is_from_lost_hold(
 
     history.iter().any(|entry| match &entry.event {
         HistoryEvent::Fault { name, began, .. } if DATA_LOSS_FAULTS.contains(&name.as_str()) => {
-            let mut earlier = same_hold.clone().filter(|it| it.requested_at <= entry.at);
-            (*began..=entry.at + MAX_TTL_US).contains(&lease.granted_at) && earlier.next().is_some()
+            let was_in_use = same_hold.clone().any(|it| {
+                it.requested_at <= entry.at && it.granted_at <= entry.at + DELIVERY_TIME_US
+            });
+            was_in_use && (*began..=entry.at + MAX_TTL_US).contains(&lease.granted_at)
         }
         _ => false,
     })

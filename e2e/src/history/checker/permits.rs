@@ -8,12 +8,42 @@ use super::{
     may_have_leftovers,
 };
 
+/// A request for one of `count` permits of the key `base`, from its start to its response.
+struct PermitWait<'a> {
+    response: &'a HistoryEntry,
+    from: u64,
+    base: &'a str,
+    count: u64,
+}
+
 /// Returns a violation for each caller that waited for longer than `max_gap` while one of its
-/// permits was free, and no fault can have left anything behind.
+/// permits was free.
 pub fn find_unused_permits(history: &[HistoryEntry], max_gap: Duration) -> Vec<Violation> {
     let intervals = lease_intervals(history);
-    let mut waiting = BTreeMap::new();
     let mut violations = Vec::new();
+
+    for wait in undisturbed_waits(history) {
+        let keys = (1..wait.count).map(|number| format!("{}~{number}", wait.base));
+        for key in keys.chain([wait.base.to_owned()]) {
+            let gap = longest_gap(history, &intervals, &key, (wait.from, wait.response.at));
+            if Duration::from_micros(gap) > max_gap {
+                let lease = wait.response.lease;
+                violations.push(Violation::UnusedPermit { key, lease, gap });
+            }
+        }
+    }
+    violations
+}
+
+/// Counts the requests that [`find_unused_permits`] examines.
+pub fn count_permit_waits(history: &[HistoryEntry]) -> usize {
+    undisturbed_waits(history).len()
+}
+
+/// Returns the requests for permits during which no fault can have left anything behind.
+fn undisturbed_waits(history: &[HistoryEntry]) -> Vec<PermitWait<'_>> {
+    let mut waiting = BTreeMap::new();
+    let mut waits = Vec::new();
 
     for entry in history {
         if let HistoryEvent::Acquire {
@@ -27,17 +57,15 @@ pub fn find_unused_permits(history: &[HistoryEntry], max_gap: Duration) -> Vec<V
             && entry.event != HistoryEvent::Unknown
             && !may_have_leftovers(history, from, entry.at)
         {
-            let keys = (1..count).map(|number| format!("{base}~{number}"));
-            for key in keys.chain([base.clone()]) {
-                let gap = longest_gap(history, &intervals, &key, (from, entry.at));
-                if Duration::from_micros(gap) > max_gap {
-                    let lease = entry.lease;
-                    violations.push(Violation::UnusedPermit { key, lease, gap });
-                }
-            }
+            waits.push(PermitWait {
+                response: entry,
+                from,
+                base,
+                count,
+            });
         }
     }
-    violations
+    waits
 }
 
 /// Returns the longest time between `from` and `to` in which no lease kept the key closed.

@@ -365,19 +365,23 @@ fn runs_that_are_repeated_or_skipped_without_a_success_are_rejected() {
     );
 }
 
+fn flush_at(millis: u64) -> HistoryEntry {
+    let flush = HistoryEvent::Fault {
+        name: "FlushAllServers".to_owned(),
+        began: millis * MICROS_PER_MS,
+        affected_sidecar: None,
+        is_harmless: false,
+    };
+    entry(millis + 1, NO_LEASE, flush)
+}
+
 #[test]
 fn only_a_hold_that_was_just_lost_may_have_a_lower_token() {
     let has_decrease = |token, granted_at| {
-        let flush = HistoryEvent::Fault {
-            name: "FlushAllServers".to_owned(),
-            began: 100 * MICROS_PER_MS,
-            affected_sidecar: None,
-            is_harmless: false,
-        };
         let history = [
             acquire(0, 1),
             granted(1, 1, 7 * 1024, 50),
-            entry(101, NO_LEASE, flush),
+            flush_at(100),
             acquire(110, 2),
             granted(111, 2, 9 * 1024, 150),
             acquire(200, 3),
@@ -389,6 +393,20 @@ fn only_a_hold_that_was_just_lost_may_have_a_lower_token() {
     assert!(!has_decrease(7 * 1024 + 1, 201));
     assert!(has_decrease(7 * 1024 + 1, 5_000));
     assert!(has_decrease(8 * 1024, 201));
+}
+
+#[test]
+fn a_hold_that_was_only_awaited_during_a_loss_of_data_may_not_have_a_lower_token() {
+    let history = [
+        acquire(0, 1),
+        flush_at(100),
+        acquire(110, 2),
+        granted(111, 2, 9 * 1024, 150),
+        granted(1_000, 1, 8 * 1024, 1_050),
+        acquire(1_100, 3),
+        granted(1_101, 3, 8 * 1024 + 1, 9_000),
+    ];
+    assert_eq!(find_violations(&history, GuaranteeLevel::Tokens).len(), 1);
 }
 
 #[test]
