@@ -7,10 +7,13 @@
 //! - A connection carries one request at a time. The server speaks only HTTP/1.1, which is what API
 //!   servers use for a webhook behind a Service.
 //! - A body has at most [`MAX_BODY_BYTES`]. Only [`MAX_LARGE_REVIEWS`] bodies above
-//!   [`SMALL_BODY_BYTES`] are in memory at a time, and the usual pod does not wait for them.
+//!   [`SMALL_BODY_BYTES`] are in memory at a time, and the usual pod does not wait for them. Each
+//!   address has at most one, so that a client which stalls its bodies delays only itself.
 //! - A TLS handshake and a request body may each take [`READ_TIMEOUT`].
 
-use std::{convert::Infallible, pin::pin, sync::Arc, time::Duration};
+use std::{
+    collections::HashMap, convert::Infallible, net::IpAddr, pin::pin, sync::Arc, time::Duration,
+};
 
 use bytes::Bytes;
 use http::{
@@ -80,10 +83,31 @@ pub fn server_config(resolver: Arc<dyn ResolvesServerCert>) -> Arc<ServerConfig>
     Arc::new(config)
 }
 
+/// The right to have a large body in memory.
+struct LargeReviewPermit {
+    _of_address: OwnedSemaphorePermit,
+    _of_server: OwnedSemaphorePermit,
+}
+
+/// A semaphore with one permit for each address that has a connection.
+#[derive(Default)]
+struct AddressLimits(HashMap<IpAddr, Arc<Semaphore>>);
+
+impl AddressLimits {
+    fn get(&mut self, address: IpAddr) -> Arc<Semaphore> {
+        self.0.retain(|_, limit| Arc::strong_count(limit) > 1);
+        let limit = self
+            .0
+            .entry(address)
+            .or_insert_with(|| Arc::new(Semaphore::new(1)));
+        Arc::clone(limit)
+    }
+}
+
 /// The body of a response. It keeps its review's permit until the client has received it.
 struct ReplyBody {
     json: String,
-    _permit: Option<OwnedSemaphorePermit>,
+    _permit: Option<LargeReviewPermit>,
 }
 
 impl AsRef<[u8]> for ReplyBody {
@@ -126,6 +150,7 @@ impl WebhookServer {
         shutdown: impl Future<Output = ()>,
     ) {
         let mut connections = ConnectionSet::new(self.max_connections);
+        let mut address_limits = AddressLimits::default();
         let graceful = GracefulShutdown::new();
         let tls = TlsAcceptor::from(tls);
         let webhook = Arc::new(self);
@@ -141,7 +166,9 @@ impl WebhookServer {
             match accepted {
                 Ok((stream, peer)) => {
                     let webhook = Arc::clone(&webhook);
-                    let serve = webhook.serve_connection(stream, tls.clone(), graceful.watcher());
+                    let limit = address_limits.get(peer.ip());
+                    let serve =
+                        webhook.serve_connection(stream, limit, tls.clone(), graceful.watcher());
                     connections.serve(peer.ip(), serve).await;
                 }
                 Err(error) => {
@@ -160,6 +187,7 @@ impl WebhookServer {
     async fn serve_connection(
         self: Arc<Self>,
         stream: TcpStream,
+        address_limit: Arc<Semaphore>,
         tls: TlsAcceptor,
         watcher: Watcher,
     ) {
@@ -173,7 +201,8 @@ impl WebhookServer {
 
         let service = service_fn(move |request| {
             let webhook = Arc::clone(&self);
-            async move { Ok::<_, Infallible>(webhook.handle_request(request).await) }
+            let limit = Arc::clone(&address_limit);
+            async move { Ok::<_, Infallible>(webhook.handle_request(request, limit).await) }
         });
         let connection = http1::Builder::new()
             .timer(TokioTimer::new())
@@ -188,7 +217,11 @@ impl WebhookServer {
     }
 
     /// Handles one HTTP request. Errors are turned into problem responses.
-    async fn handle_request(&self, request: Request<Incoming>) -> Response<Full<Bytes>> {
+    async fn handle_request(
+        &self,
+        request: Request<Incoming>,
+        address_limit: Arc<Semaphore>,
+    ) -> Response<Full<Bytes>> {
         if request.uri().path() != WEBHOOK_PATH {
             return Problem::new(StatusCode::NOT_FOUND, "not_found", "Not found").to_response();
         }
@@ -202,7 +235,7 @@ impl WebhookServer {
         }
 
         let read_and_review = async {
-            let (body, permit) = self.read_review(request).await?;
+            let (body, permit) = self.read_review(request, address_limit).await?;
             let result = review(&self.config, &body).await;
             let (reply, outcome) = result.map_err(|error| error.to_problem())?;
             let reply = ReplyBody {
@@ -231,12 +264,21 @@ impl WebhookServer {
         response
     }
 
+    /// Waits for a permit. The semaphores are never closed, so it always returns one.
+    async fn admit_large_review(&self, address_limit: Arc<Semaphore>) -> Option<LargeReviewPermit> {
+        Some(LargeReviewPermit {
+            _of_address: address_limit.acquire_owned().await.ok()?,
+            _of_server: Arc::clone(&self.large_reviews).acquire_owned().await.ok()?,
+        })
+    }
+
     /// Reads the request body, enforcing its media type, its maximum size and [`READ_TIMEOUT`].
     /// Unless the body is small, this first waits for a permit, which it returns too.
     async fn read_review(
         &self,
         request: Request<Incoming>,
-    ) -> Result<(Bytes, Option<OwnedSemaphorePermit>), Problem> {
+        address_limit: Arc<Semaphore>,
+    ) -> Result<(Bytes, Option<LargeReviewPermit>), Problem> {
         let media_type = request
             .headers()
             .get(CONTENT_TYPE)
@@ -252,7 +294,7 @@ impl WebhookServer {
         let read = async {
             let permit = match body.size_hint().upper() {
                 Some(..=SMALL_BODY_BYTES) => None,
-                _ => Arc::clone(&self.large_reviews).acquire_owned().await.ok(),
+                _ => self.admit_large_review(address_limit).await,
             };
             Ok((read_body(body, MAX_BODY_BYTES).await?, permit))
         };

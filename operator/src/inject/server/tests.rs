@@ -11,7 +11,7 @@ use rustls::{
 use serde_json::{Value, json};
 use tokio::{
     io::{AsyncReadExt, AsyncWriteExt},
-    net::TcpStream,
+    net::{TcpSocket, TcpStream},
     sync::oneshot,
     task::JoinSet,
 };
@@ -67,6 +67,10 @@ impl TestServer {
     }
 
     async fn connect(&self) -> TlsStream<TcpStream> {
+        self.connect_from([127, 0, 0, 1]).await
+    }
+
+    async fn connect_from(&self, source: [u8; 4]) -> TlsStream<TcpStream> {
         let mut tls = ClientConfig::builder_with_provider(pawl_kit::tls::provider())
             .with_safe_default_protocol_versions()
             .unwrap()
@@ -74,7 +78,9 @@ impl TestServer {
             .with_no_client_auth();
         tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
 
-        let stream = TcpStream::connect(self.address).await.unwrap();
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind((source, 0).into()).unwrap();
+        let stream = socket.connect(self.address).await.unwrap();
         let name = ServerName::try_from(SERVER_NAME).unwrap();
         let connector = TlsConnector::from(Arc::new(tls));
         connector.connect(name, stream).await.unwrap()
@@ -280,18 +286,25 @@ async fn idle_connections_do_not_delay_a_review() {
 }
 
 #[tokio::test]
-async fn large_bodies_wait_for_each_other_and_small_ones_do_not() {
-    let mut server = TestServer::start(AMPLE_CONNECTIONS).await;
-    let mut stalled = Vec::new();
-    for _ in 0..MAX_LARGE_REVIEWS {
-        let mut stream = server.connect().await;
-        let head = format!("{POST_HEAD}\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n");
-        stream.write_all(head.as_bytes()).await.unwrap();
-        stalled.push(stream);
-    }
-    assert_eq!(server.call(POST_HEAD, &valid_review()).await.0, 200);
-
+async fn large_bodies_are_limited_for_each_address_and_in_total() {
+    let mut server = TestServer::start(2 * AMPLE_CONNECTIONS).await;
     let large = [valid_review(), vec![b' '; 100_000]].concat();
+    let mut stalled = Vec::new();
+    let mut stall_from = async |source| {
+        for _ in 0..MAX_LARGE_REVIEWS {
+            let mut stream = server.connect_from(source).await;
+            let head = format!("{POST_HEAD}\r\nHost: x\r\nTransfer-Encoding: chunked\r\n\r\n");
+            stream.write_all(head.as_bytes()).await.unwrap();
+            stalled.push(stream);
+        }
+        assert_eq!(server.call(POST_HEAD, &valid_review()).await.0, 200);
+    };
+
+    stall_from([127, 0, 0, 2]).await;
+    let response = timeout(READ_TIMEOUT / 2, server.call(POST_HEAD, &large)).await;
+    assert_eq!(response.unwrap().0, 200);
+
+    stall_from([127, 0, 0, 3]).await;
     let mut call = Box::pin(server.call(POST_HEAD, &large));
     let early = timeout(Duration::from_millis(300), &mut call).await;
     assert!(early.is_err(), "the body was read without a permit");
