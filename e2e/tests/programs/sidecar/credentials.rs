@@ -182,6 +182,35 @@ async fn the_cloud_identity_goes_only_to_listed_hosts_over_https() {
 }
 
 #[tokio::test]
+async fn the_authority_of_a_policy_cannot_vouch_for_a_token_service() {
+    let authority = CertificateAuthority::new("thief");
+    let certificate = authority.issue(&["127.0.0.1"]);
+    let service = RecordingServer::start(Some(&certificate), "403 No", "").await;
+
+    let secrets = tempfile::tempdir().unwrap();
+    mount(secrets.path(), "ca", "ca.crt", &authority.certificate());
+    let token_file = secrets.path().join("web-identity");
+    std::fs::write(&token_file, TOKEN).unwrap();
+
+    let endpoint = format!("https://{}", service.address);
+    let tls = json!({"caSecretRef": {"name": "ca"}});
+    let backend = json!({"bucket": {"url": "s3://locks", "endpoint": endpoint, "tls": tls}});
+
+    for is_untrusted in [true, false] {
+        let environment = [
+            ("PAWL_UNTRUSTED_POLICIES", is_untrusted.to_string().into()),
+            ("PAWL_CLOUD_IDENTITY_HOSTS", service.address.clone().into()),
+            ("PAWL_SECRETS", secrets.path().into()),
+            ("AWS_ROLE_ARN", "arn:aws:iam::1:role/pod".into()),
+            ("AWS_WEB_IDENTITY_TOKEN_FILE", token_file.clone().into()),
+            ("AWS_ENDPOINT_URL_STS", endpoint.clone().into()),
+        ];
+        refusal(&environment, backend.clone()).await;
+        assert_eq!(service.take_received().contains(TOKEN), !is_untrusted);
+    }
+}
+
+#[tokio::test]
 async fn a_policy_finds_a_mounted_secret_only_under_its_name() {
     let authority = CertificateAuthority::new("ours");
     let client = authority.issue(&["client"]);
