@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, time::Duration};
 
 use futures::future::join_all;
 use pawl_e2e::{
-    harness::{AcquireRequestExt as _, assert_extended},
+    harness::{AcquireRequestExt as _, assert_extended, wait_for},
     server::kubernetes::ApiProxy,
     sidecar::SidecarProcess,
 };
@@ -109,6 +109,16 @@ async fn many_holds_cost_few_requests() {
     let namespace = TestNamespace::new(shared_server()).await;
     let api_proxy = ApiProxy::start(namespace.server).await;
     let a = namespace.spawn_backend_behind(&api_proxy);
+
+    // Behind the acquires, the first sweep could end so late that its write would be counted.
+    wait_for("the first sweep to end")
+        .until(async || {
+            let leases = namespace.list_leases().await.into_iter();
+            let mut annotations = leases.filter_map(|it| it.metadata.annotations).flatten();
+            annotations.any(|(_, value)| value.contains(r#""isRunning":false"#))
+        })
+        .await;
+
     let ttl = Duration::from_secs(15);
     let acquire_key = async |number: u32| {
         let hold = attempt(ttl).with_key(&format!("key/{number}"));

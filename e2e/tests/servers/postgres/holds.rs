@@ -11,6 +11,7 @@ use pawl_e2e::{
         pgbouncer::PgBouncer,
         postgres::{PostgresOptions, PostgresServer},
     },
+    stalls::StallMeter,
 };
 use pawl_lock::{
     BackendToken,
@@ -255,12 +256,13 @@ async fn other_holds_survive_a_row_that_stays_locked() {
 
         let renew_others = held.iter().map(async |(sidecar, granted, hold)| {
             while !locker.is_finished() {
+                let stalls = StallMeter::start();
                 let start = Instant::now();
                 assert_eq!(
                     sidecar.renew_until_response(hold, granted.token).await,
                     EXTENDED
                 );
-                let took = start.elapsed();
+                let took = start.elapsed().saturating_sub(stalls.total());
                 assert!(took < TTL / 3, "{mode:?} at {url}: {took:?}");
                 sleep(Duration::from_millis(5)).await;
             }
