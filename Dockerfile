@@ -15,6 +15,7 @@ ARG FILES=compiled
 FROM --platform=$BUILDPLATFORM $BUILD_IMAGE AS build
 ARG TARGETARCH
 ARG PROFILE=release
+ARG IMAGES
 WORKDIR /source
 COPY . .
 RUN --mount=type=cache,id=pawl-registry,target=/usr/local/cargo/registry \
