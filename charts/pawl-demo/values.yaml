@@ -81,6 +81,7 @@ policy:
   # @schema {"pattern":"^([a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?)?$"}
   name: ""
   # Whether the chart creates the LockPolicy. Set it to false to bind the bank to one of yours, by `name`.
+  # `backend` must then keep its default.
   create: true
   # Merged over the LockPolicy's `spec`, such as `{lease: {ttl: 30s}}`.
   # @schema {"type":"object","additionalProperties":true}

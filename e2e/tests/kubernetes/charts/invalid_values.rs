@@ -122,6 +122,14 @@ const INVALID_VALUES: &[(&str, &[&str], &[&str])] = &[
         &["/load/rate", "minimum"],
     ),
     ("pawl-demo", &["--set", "redis.nodes=4"], &["/redis/nodes"]),
+    (
+        "pawl-demo",
+        &[
+            "--set",
+            "policy.create=false,policy.name=accounts,policy.backend=redis",
+        ],
+        &["policy.backend=redis has no effect", "policy.create=true"],
+    ),
 ];
 
 #[test]
