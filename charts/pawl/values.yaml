@@ -209,7 +209,7 @@ rbac:
 
 # ValidatingAdmissionPolicies that narrow what RBAC cannot.
 admissionPolicies:
-  # Whether to create them. They confine the operator to its own ConfigMaps and two annotations of pods, and sidecars to
+  # Whether to create them. They confine the operator to its own ConfigMaps, annotations and label, and sidecars to
   # Leases named `pawl.*`. Nobody else may write those ConfigMaps, and whoever sets a policy's backend needs the right to
   # read the Secrets that it names.
   enabled: true

@@ -33,6 +33,7 @@ mod document;
 mod duration;
 mod key_pattern;
 mod keys;
+mod leader_key;
 mod lease;
 mod location;
 pub mod names;
@@ -64,6 +65,7 @@ pub use document::{MAX_DOCUMENT_BYTES, PolicyParseError, parse, parse_name, set_
 pub use duration::ApiDuration;
 pub use key_pattern::{KeyPattern, KeyPatternError};
 pub use keys::KeysSpec;
+pub use leader_key::{LeaderKey, LeaderKeyError};
 pub use lease::{LeaseSpec, RenewMode};
 pub use location::StorageLocation;
 pub use policy::{LockPolicy, LockPolicySpec, is_policy_name};

@@ -18,6 +18,9 @@ pub const MAX_POLICY_NAME_LENGTH: usize = 63;
 pub mod labels {
     /// On a pod: `"true"` requests the sidecar. The webhook ignores all other pods.
     pub const INJECT: &str = "pawl.dev/inject";
+    /// On a pod, set by the operator: `"true"` while it holds the key in
+    /// [`super::annotations::LEADER`]. It is a hint for routing, and follows the lock with a delay.
+    pub const LEADING: &str = "pawl.dev/leading";
     /// On the `ConfigMap` that the operator generates for a policy: that policy's name. On a Lease
     /// of the `kubernetes` backend: the policy that its key belongs to.
     pub const POLICY: &str = "pawl.dev/policy";
@@ -52,6 +55,8 @@ pub mod annotations {
     /// if the mesh's proxy is a regular container, because such a proxy starts after the sidecar's
     /// first request and stops before its last.
     pub const BYPASS_MESH: &str = "pawl.dev/bypass-mesh";
+    /// Set by the user: a [`crate::LeaderKey`], whose holder gets [`super::labels::LEADING`].
+    pub const LEADER: &str = "pawl.dev/leader";
     /// Set by the webhook: version of the injected sidecar. Marks the pod as injected.
     pub const INJECTED: &str = "pawl.dev/injected";
     /// Set by the operator on a bound pod when a policy's `ConfigMap` has changed: the checksum of
@@ -81,6 +86,8 @@ pub mod env {
     pub const SOCKET: &str = "PAWL_SOCKET";
     /// Sidecar: the path to which it copies the `pawl` binary.
     pub const COPY_CLI: &str = "PAWL_COPY_CLI";
+    /// Sidecar: the [`crate::LeaderKey`] whose fencing token its status reports.
+    pub const LEADER: &str = "PAWL_LEADER";
     /// Sidecar: what happens to leases after SIGTERM. `lapse` lets them expire. `release` releases
     /// those of `Efficiency` policies, unless their owners are known to be alive. Injected sidecars
     /// use `release`.

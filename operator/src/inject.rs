@@ -5,7 +5,8 @@
 //! - The pod is read as raw JSON and never serialized again, so that unknown fields are preserved.
 //! - A patch only adds. The user's settings are neither changed nor removed, and an environment
 //!   variable that the user has set takes precedence. The lists of ports and hosts that bypass a
-//!   service mesh or an HTTP proxy are extended, but never shortened.
+//!   service mesh or an HTTP proxy are extended, but never shortened. Only the operator's own label
+//!   `pawl.dev/leading` is removed.
 //! - Other webhooks may add containers after the first review. A second review only gives those
 //!   containers their variables and mounts, and moves the sidecar after a newly added mesh proxy. A
 //!   third review changes nothing.
@@ -20,6 +21,7 @@
 //!
 //! - `annotations` parses the user's settings.
 //! - `conflicts` finds pod settings that are incompatible with the sidecar.
+//! - `leader` checks the key of a pod that may get the leader's label.
 //! - `container`, `resources`, `volumes` and `cli` build the parts that are added.
 //! - `mesh` and `no_proxy` keep the sidecar's traffic away from the pod's other proxies.
 
@@ -33,6 +35,7 @@ mod annotations;
 mod cli;
 mod conflicts;
 mod container;
+mod leader;
 mod mesh;
 mod metrics;
 mod mutate;

@@ -4,7 +4,7 @@
 //! # Invariants
 //! - Locks work without the operator: sidecars keep serving the policies that they already have.
 //! - The operator never reads Secrets.
-//! - Every replica serves the webhook, but only the leader writes ConfigMaps and statuses.
+//! - Every replica serves the webhook, but only the leader writes ConfigMaps, statuses and labels.
 
 mod api;
 pub mod certs;

@@ -17,6 +17,10 @@
 //! sidecar is behind, the operator updates an annotation on the pod. This makes the kubelet refresh
 //! the mounted ConfigMaps immediately, which could otherwise take a minute.
 //!
+//! # Labelling a leader
+//! [`leader_label`] shares the watch of pods and the sidecars' reports, to label the pod that holds
+//! a key.
+//!
 //! # Invariants
 //! - Only the leader writes, and a delayed write from a former leader cannot undo a newer one (see
 //!   [`apply`]).
@@ -37,6 +41,7 @@ pub mod dereference;
 mod events;
 mod fetch;
 pub mod handover;
+mod leader_label;
 mod lookup;
 pub mod observed;
 pub mod pod;

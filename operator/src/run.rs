@@ -105,7 +105,7 @@ pub async fn run(config: OperatorConfig) -> Result<(), RunError> {
     let listener = bind_webhook(config.webhook_listen)?;
 
     let status = status_handler(metrics.leader.clone(), policies);
-    let admin_state = AdminState::new(readiness.clone(), registry, status);
+    let admin_state = AdminState::new(readiness.clone(), registry);
     let admin = AdminServer::bind(config.admin, admin_state).map_err(|source| RunError::Bind {
         address: config.admin,
         source,
@@ -115,7 +115,7 @@ pub async fn run(config: OperatorConfig) -> Result<(), RunError> {
     tasks.spawn_auxiliary("signals", signals.run(drain.clone()));
     let certs_task = run_until(reviews_done.signal().draining(), certs.run());
     tasks.spawn_essential("certificates", certs_task);
-    tasks.spawn_essential("admin", admin.run(reviews_done.signal().draining()));
+    tasks.spawn_essential("admin", admin.run(status, reviews_done.signal().draining()));
 
     let controller = PolicyController {
         client,

@@ -8,7 +8,7 @@
 use std::{ffi::OsString, net::SocketAddr, path::PathBuf, process::ExitCode, time::Duration};
 
 use clap::Parser;
-use pawl_crds::ApiDuration;
+use pawl_crds::{ApiDuration, LeaderKey};
 use pawl_kit::{
     cli::{self, LogArgs},
     config::{ConfigError, SettingName, parse_address, parse_number, resolve_identity},
@@ -162,6 +162,9 @@ pub struct Args {
     /// existing file is kept
     #[arg(long, env = "PAWL_COPY_CLI", value_name = "PATH", hide = true)]
     copy_cli: Option<PathBuf>,
+    /// Report the fencing token of an exclusive lease of this key in /status, for the operator
+    #[arg(long, env = "PAWL_LEADER", value_name = "POLICY/KEY", hide = true)]
+    leader: Option<LeaderKey>,
 
     /// Address of /livez, /readyz, /metrics and /status
     #[arg(
@@ -264,6 +267,8 @@ pub struct SidecarConfig {
     pub file_access: FileAccess,
     /// The path to which the `pawl` binary is copied at startup.
     pub copy_cli: Option<PathBuf>,
+    /// The key whose fencing token `/status` reports.
+    pub leader: Option<LeaderKey>,
     /// The address of the admin server.
     pub admin: SocketAddr,
     /// How long leases stay valid after SIGTERM. [`OnTerm::Release`] raises it to at least 3 s.
@@ -326,6 +331,7 @@ impl TryFrom<Args> for SidecarConfig {
             token_file,
             shared_files,
             copy_cli,
+            leader,
             admin,
             drain_timeout,
             on_term,
@@ -376,6 +382,7 @@ impl TryFrom<Args> for SidecarConfig {
                 FileAccess::Group
             },
             copy_cli,
+            leader,
             admin: parse_address(ADMIN, &admin)?,
             drain_timeout: parse_drain_timeout(&drain_timeout)?,
             on_term,

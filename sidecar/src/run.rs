@@ -2,6 +2,7 @@
 
 use std::{convert::Infallible, io, net::SocketAddr, path::PathBuf, time::Duration};
 
+use pawl_crds::LeaderKey;
 use pawl_kit::{
     admin::{AdminServer, AdminState, Readiness, StatusSource},
     clock::Clock,
@@ -101,11 +102,8 @@ pub async fn run(config: SidecarConfig) -> Result<(), RunError> {
     let socket_dir = socket_dir.map_err(RunError::SocketDirectory)?;
     let api = bind_api(&config, &engine, socket_dir.as_ref())?;
 
-    let admin = AdminState::new(
-        readiness,
-        registry,
-        with_addresses(engine.status_board(), &api),
-    );
+    let status = status_source(engine.clone(), &api, config.leader.clone());
+    let admin = AdminState::new(readiness, registry);
     let admin = (!is_private).then(|| bind_admin(config.admin, admin));
     let admin = admin.transpose()?;
 
@@ -163,7 +161,7 @@ pub async fn run(config: SidecarConfig) -> Result<(), RunError> {
     });
 
     if let Some(admin) = admin {
-        tasks.spawn_essential("admin", admin.run(api_signal.draining()));
+        tasks.spawn_essential_local("admin", admin.run(status, api_signal.draining()));
     }
 
     tasks
@@ -253,13 +251,24 @@ fn bind_api(
     Ok(api)
 }
 
-/// Adds the lock API's addresses to the engine's status. If the configured port is 0, this is how
-/// clients find the port that the system chose.
-fn with_addresses(engine: impl StatusSource, api: &api::ApiServer) -> impl StatusSource {
+/// Returns the engine's status with two more fields:
+///
+/// - `addresses` are those of the lock API. If the configured port is 0, this is how clients find
+///   the port that the system chose.
+/// - `leaderToken` is present while the application holds the key `leader`. Any pod can read the
+///   status, so the key itself is not shown.
+fn status_source(
+    engine: Engine,
+    api: &api::ApiServer,
+    leader: Option<LeaderKey>,
+) -> impl StatusSource + use<> {
     let addresses: Vec<String> = api.addresses().iter().map(ToString::to_string).collect();
     move || {
-        let mut status = engine.status();
+        let mut status = engine.status_board().status();
         status["addresses"] = addresses.clone().into();
+        if let Some(token) = leader.as_ref().and_then(|key| engine.leader_token(key)) {
+            status["leaderToken"] = token.get().into();
+        }
         status
     }
 }

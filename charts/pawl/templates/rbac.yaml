@@ -9,7 +9,7 @@
 - apiGroups: [""]
   resources: [configmaps]
   verbs: [get, list, watch, create, update, delete]
-# To touch pods that are out of sync; {{ include "pawl.operator" . }}-pods narrows it to one annotation.
+# To touch pods that are out of sync, and to label leaders; {{ include "pawl.operator" . }}-pods narrows it to that.
 - apiGroups: [""]
   resources: [pods]
   verbs: [get, list, watch, patch]

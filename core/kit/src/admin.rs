@@ -11,7 +11,6 @@ use std::convert::Infallible;
 use std::io;
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::sync::Arc;
 use std::time::Duration;
 
 use http::Request;
@@ -21,6 +20,7 @@ use hyper_util::rt::{TokioIo, TokioTimer};
 use prometheus::Registry;
 use serde_json::Value;
 use tokio::net::{TcpListener, TcpStream};
+use tokio::sync::{mpsc, oneshot};
 
 use crate::connections::ConnectionSet;
 use crate::listen::listen;
@@ -44,34 +44,35 @@ const SHUTDOWN_GRACE: Duration = Duration::from_millis(200);
 /// How long to pause after a failed `accept`, which usually means that file descriptors ran out.
 const ACCEPT_BACKOFF: Duration = Duration::from_millis(100);
 
-/// Produces the body of `/status`. It is called on the event loop for each request, so it must not
-/// block. It is implemented for closures.
-pub trait StatusSource: Send + Sync + 'static {
+/// Produces the body of `/status`. It is called for each request by the task that runs the server,
+/// so it need not be `Send`, and must not block. It is implemented for closures.
+pub trait StatusSource {
     /// Returns the daemon's state as JSON. It must not contain secrets or lease ids.
     fn status(&self) -> Value;
 }
 
-impl<F: Fn() -> Value + Send + Sync + 'static> StatusSource for F {
+impl<F: Fn() -> Value> StatusSource for F {
     fn status(&self) -> Value {
         self()
     }
 }
 
-/// The data that the admin server's endpoints expose. Cheap to clone.
+/// The channel on which a connection requests the status from the server's task.
+type StatusRequests = mpsc::Sender<oneshot::Sender<Value>>;
+
+/// The data that `/readyz` and `/metrics` expose. Cheap to clone.
 #[derive(Clone)]
 pub struct AdminState {
     readiness: Readiness,
     registry: Registry,
-    status: Arc<dyn StatusSource>,
 }
 
 impl AdminState {
-    /// Combines the sources of `/readyz`, `/metrics` and `/status`.
-    pub fn new(readiness: Readiness, registry: Registry, status: impl StatusSource) -> Self {
+    /// Combines the sources of `/readyz` and `/metrics`.
+    pub fn new(readiness: Readiness, registry: Registry) -> Self {
         Self {
             readiness,
             registry,
-            status: Arc::new(status),
         }
     }
 }
@@ -123,7 +124,19 @@ impl AdminServer {
     ///
     /// Shut this server down last, so that probes and scrapes still succeed while the daemon
     /// drains.
-    pub async fn run(self, shutdown: impl Future<Output = ()>) {
+    pub async fn run(self, status: impl StatusSource, shutdown: impl Future<Output = ()>) {
+        let (sender, mut requests): (StatusRequests, _) = mpsc::channel(MAX_CONNECTIONS);
+        let respond = async move {
+            while let Some(response) = requests.recv().await {
+                // Sending fails only if the connection has ended.
+                drop(response.send(status.status()));
+            }
+        };
+
+        tokio::join!(self.accept_connections(sender, shutdown), respond);
+    }
+
+    async fn accept_connections(self, status: StatusRequests, shutdown: impl Future<Output = ()>) {
         let mut connections = ConnectionSet::new(MAX_CONNECTIONS);
         let mut shutdown = pin!(shutdown);
 
@@ -136,7 +149,7 @@ impl AdminServer {
 
             match accepted {
                 Ok((stream, peer)) => {
-                    let serve = serve_connection(stream, self.admin.clone());
+                    let serve = serve_connection(stream, self.admin.clone(), status.clone());
                     connections.serve(peer.ip(), serve).await;
                 }
                 Err(error) => {
@@ -153,10 +166,11 @@ impl AdminServer {
 
 /// Serves one connection. Errors are caused by the client and affect only this connection, so they
 /// are logged at debug level.
-async fn serve_connection(stream: TcpStream, admin: AdminState) {
-    let service = service_fn(move |request: Request<hyper::body::Incoming>| {
-        let response = admin.handle(request.method(), request.uri().path());
-        async move { Ok::<_, Infallible>(response) }
+async fn serve_connection(stream: TcpStream, admin: AdminState, status: StatusRequests) {
+    let (admin, status) = (&admin, &status);
+    let service = service_fn(move |request: Request<hyper::body::Incoming>| async move {
+        let response = admin.handle(request.method(), request.uri().path(), status);
+        Ok::<_, Infallible>(response.await)
     });
     let connection = http1::Builder::new()
         .timer(TokioTimer::new())

@@ -34,6 +34,7 @@ mod ipv6;
 mod jobs;
 mod kind;
 mod kube;
+mod leader;
 mod lifecycle;
 mod locks;
 mod mesh;
@@ -84,6 +85,8 @@ const TESTS: &[ClusterTest] = tests![
     injection::a_pod_with_a_bad_annotation_is_refused_with_the_reason,
     jobs::documented_migration_cron_job_and_leader_election_work
         => "waits for a CronJob",
+    leader::a_service_follows_the_leader
+        => "waits for ttls and restarts",
     bank::money_is_lost_without_a_lock
         => "repeats the bank with other settings",
     bank::nothing_is_lost_while_scaling_up_and_down,

@@ -11,6 +11,7 @@ mod certificates;
 mod harness;
 mod injection;
 mod leader_election;
+mod leader_label;
 mod node;
 mod policies;
 mod resilience;

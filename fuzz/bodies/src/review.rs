@@ -66,7 +66,7 @@ static CONFIG: LazyLock<WebhookConfig> = LazyLock::new(|| {
 /// Checks `input` both as an admission review and as the pod inside a well-formed review.
 ///
 /// The response carries the request's uid, and a denial has a reason. A patch applies cleanly,
-/// removes nothing, and is complete, so that a second review changes nothing.
+/// removes nothing but the leader's label, and is complete, so that a second review changes nothing.
 pub fn review(input: &[u8]) {
     check_review(input);
     let Ok(pod) = serde_json::from_slice::<Value>(input) else {
@@ -165,6 +165,7 @@ fn check_patch(review: &Value, patch: &str) {
                 let moved = pod.pointer(from.from.as_str()).unwrap();
                 assert_eq!(moved["name"], "pawl-sidecar", "{step}");
             }
+            PatchOperation::Remove(_) => assert_eq!(path, "/metadata/labels/pawl.dev~1leading"),
             _ => panic!("{step} is not an allowed operation"),
         }
         json_patch::patch(pod, std::slice::from_ref(step)).expect("the patch applies to this pod");

@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 
 use pawl_crds::{
-    SidecarResources, is_policy_name,
+    LeaderKey, SidecarResources, is_policy_name,
     names::{
         DEFAULT_ADMIN_PORT, DEFAULT_PORT, MAX_POLICIES_PER_POD, MAX_POLICY_NAME_LENGTH,
         annotations::{
-            ADMIN_PORT, BYPASS_MESH, CLI, IMAGE, INJECTED, POLICIES, POLICY_CHECKSUM, PORT,
+            ADMIN_PORT, BYPASS_MESH, CLI, IMAGE, INJECTED, LEADER, POLICIES, POLICY_CHECKSUM, PORT,
             RESOURCES, SOCKET,
         },
     },
@@ -15,6 +15,7 @@ use pawl_crds::{
 use serde_json::{Map, Value};
 
 use super::{
+    leader,
     pod::RawPod,
     refusal::{PodRefusal, quote},
     resources,
@@ -23,7 +24,7 @@ use super::{
 /// The prefix of Pawl's annotations.
 const PREFIX: &str = "pawl.dev/";
 /// The annotations that users may set. [`parse`] relies on their order.
-const USER_ANNOTATIONS: [&str; 8] = [
+const USER_ANNOTATIONS: [&str; 9] = [
     POLICIES,
     PORT,
     ADMIN_PORT,
@@ -32,6 +33,7 @@ const USER_ANNOTATIONS: [&str; 8] = [
     SOCKET,
     CLI,
     BYPASS_MESH,
+    LEADER,
 ];
 /// The annotations that the operator sets.
 const OPERATOR_ANNOTATIONS: [&str; 2] = [INJECTED, POLICY_CHECKSUM];
@@ -60,6 +62,8 @@ pub(super) struct PodSettings {
     /// Whether connections to the backends bypass service meshes. `None` selects the operator's
     /// default.
     pub(super) bypass_mesh: Option<bool>,
+    /// The key whose holder gets the label `pawl.dev/leading`.
+    pub(super) leader: Option<LeaderKey>,
 }
 
 /// Parses the pod's annotations. An invalid annotation is reported in `refusals`, and its default
@@ -90,6 +94,7 @@ pub(super) fn parse(pod: RawPod<'_>, refusals: &mut Vec<PodRefusal>) -> PodSetti
         socket,
         cli,
         bypass,
+        leader,
     ] = USER_ANNOTATIONS.map(&mut get_string);
 
     let settings = PodSettings {
@@ -107,6 +112,7 @@ pub(super) fn parse(pod: RawPod<'_>, refusals: &mut Vec<PodRefusal>) -> PodSetti
             .unwrap_or(false),
         cli: value_or_refuse(cli.map(|text| parse_bool(CLI, text)), refusals).unwrap_or(false),
         bypass_mesh: value_or_refuse(bypass.map(|text| parse_bool(BYPASS_MESH, text)), refusals),
+        leader: value_or_refuse(leader.map(leader::parse_annotation), refusals),
     };
 
     if settings.port == settings.admin_port {

@@ -8,7 +8,7 @@ use serde_json::Value;
 
 use super::{
     annotations::PodSettings,
-    cli,
+    cli, leader,
     pod::{RawContainer, RawPod},
     refusal::{PodRefusal, quote},
     volumes::{ALL_VOLUMES, SOCKET, SidecarVolume, TOKEN},
@@ -21,6 +21,7 @@ const MIRROR_ANNOTATION: &str = "kubernetes.io/config.mirror";
 /// and volumes.
 pub(super) fn find(pod: RawPod<'_>, settings: &PodSettings, is_injected: bool) -> Vec<PodRefusal> {
     let mut refusals = pod_conflicts(pod, is_injected);
+    refusals.extend(leader::conflict(pod, settings.leader.as_ref()));
 
     for container in pod.containers() {
         if !container.has_sidecar_name() {

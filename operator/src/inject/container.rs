@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use super::{
     WebhookConfig,
     annotations::PodSettings,
-    cli,
+    cli, leader,
     volumes::{self, API_ACCESS, CLI, POLICIES, SECRETS, SOCKET, SOCKET_FILE, TOKEN, TOKEN_FILE},
 };
 
@@ -121,6 +121,9 @@ fn environment(extra: &[EnvVar], settings: &PodSettings, required: RequiredVolum
     }
     if required.cli {
         variables.push(variable(env::COPY_CLI, cli::COPY_PATH));
+    }
+    if let Some(key) = &settings.leader {
+        variables.push(variable(env::LEADER, &leader::env_value(key)));
     }
     if required.token || required.socket {
         variables.push(variable(SHARED_FILES_ENV, "true"));

@@ -3,13 +3,15 @@
 use std::sync::Arc;
 
 use json_patch::{
-    AddOperation, MoveOperation, Patch, PatchOperation, ReplaceOperation, jsonptr::PointerBuf,
+    AddOperation, MoveOperation, Patch, PatchOperation, RemoveOperation, ReplaceOperation,
+    jsonptr::PointerBuf,
 };
 use pawl_crds::{
     AuthMode, BackendKind, LockPolicy, SelectedBackend,
     names::{
         annotations::{BYPASS_MESH, IMAGE, INJECTED},
         env,
+        labels::LEADING,
     },
 };
 use serde_json::{Value, json};
@@ -19,6 +21,7 @@ use super::{
     annotations::{self, PodSettings},
     cli, conflicts,
     container::{self, ApplicationAdditions, RequiredVolumes},
+    leader,
     mesh::{self, ExcludedPorts},
     no_proxy,
     pod::{INIT_CONTAINERS, RawContainer, RawPod},
@@ -30,8 +33,8 @@ use super::{
 /// The patch and the warnings for a pod that is admitted.
 #[derive(Clone, PartialEq, Debug)]
 pub(super) struct PodMutation {
-    /// Adds fields, extends lists, and possibly moves the sidecar. It is empty if the pod needs no
-    /// change.
+    /// Adds fields, extends lists, and possibly moves the sidecar or removes the leader's label. It
+    /// is empty if the pod needs no change.
     pub(super) patch: Patch,
     /// Warnings for the user, one sentence each.
     pub(super) warnings: Vec<String>,
@@ -69,6 +72,10 @@ pub(super) fn mutate(
     }
 
     let policies = objects.policies(namespace, &settings.policies)?;
+    if let Some(key) = &settings.leader {
+        leader::check_policy(key, &policies).map_err(|refusal| vec![refusal])?;
+    }
+
     let namespace_annotations = objects.namespace_annotations.as_ref();
     Ok(inject(
         config,
@@ -88,7 +95,7 @@ fn inject(
     policies: &[Arc<LockPolicy>],
     namespace_annotations: Option<&Annotations>,
 ) -> PodMutation {
-    let mut builder = PatchBuilder::default();
+    let mut builder = PatchBuilder::for_new_pod(pod);
     let mut warnings = shared_process_warnings(pod);
 
     let secrets = volumes::secrets(policies);
@@ -169,7 +176,7 @@ fn update_injected_pod(
     sidecar: RawContainer<'_>,
     settings: &PodSettings,
 ) -> PodMutation {
-    let mut builder = PatchBuilder::default();
+    let mut builder = PatchBuilder::for_new_pod(pod);
     let mut warnings = shared_process_warnings(pod);
 
     // The additions follow the pod's existing volumes instead of the current policies, because
@@ -251,12 +258,22 @@ fn shared_process_warnings(pod: RawPod<'_>) -> Vec<String> {
 }
 
 /// Builds the operations of a patch.
-#[derive(Default)]
 struct PatchBuilder {
     operations: Vec<PatchOperation>,
 }
 
 impl PatchBuilder {
+    /// Starts the patch by removing the leader's label. A new pod holds no lock, even if it is a
+    /// copy of the leader.
+    fn for_new_pod(pod: RawPod<'_>) -> Self {
+        let mut operations = Vec::new();
+        if pod.has_label(LEADING) {
+            let path = PointerBuf::from_tokens(["metadata", "labels", LEADING]);
+            operations.push(PatchOperation::Remove(RemoveOperation { path }));
+        }
+        Self { operations }
+    }
+
     fn build(self) -> Patch {
         Patch(self.operations)
     }

@@ -94,6 +94,16 @@ impl<'a> RawPod<'a> {
         self.0["metadata"]["annotations"].as_object()
     }
 
+    pub(super) fn has_label(self, name: &str) -> bool {
+        self.0["metadata"]["labels"].get(name).is_some()
+    }
+
+    /// Returns whether a controller, such as a ReplicaSet, owns the pod.
+    pub(super) fn has_controller(self) -> bool {
+        let owners = array_items(&self.0["metadata"]["ownerReferences"]);
+        owners.iter().any(|owner| owner["controller"] == true)
+    }
+
     pub(super) fn volumes(self) -> &'a [Value] {
         array_items(&self.spec()["volumes"])
     }

@@ -25,21 +25,21 @@ use kube::{
 };
 use pawl_crds::{
     LockPolicyStatus,
-    names::{API_VERSION, FIELD_MANAGER, KIND},
+    names::{API_VERSION, FIELD_MANAGER, KIND, labels::LEADING},
 };
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::{
     ObservedPolicy,
     config_map::ObservedConfigMap,
-    pod::{self, ObservedPod},
+    pod::{self, LeaderLabel, ObservedPod},
 };
 use crate::{
     api::{CallError, call, patch_params, post_params},
     response::{self, requests},
 };
 
-/// Writes ConfigMaps, statuses, pod annotations and events to the API server.
+/// Writes ConfigMaps, statuses, pods' metadata and events to the API server.
 pub(super) struct ApiWriter {
     client: Client,
     recorder: Recorder,
@@ -233,18 +233,32 @@ impl ApiWriter {
     /// Failures are only logged, because the pod's next sync retries the write.
     pub(super) async fn annotate_pod(&self, pod: &ObservedPod, annotation: &str, value: &str) {
         let (namespace, name) = pod::namespace_and_name(pod);
-        let patch = Patch::Merge(json!({"metadata": {
-            "resourceVersion": pod.metadata.resource_version,
-            "annotations": {annotation: value},
-        }}));
+        let metadata = json!({"annotations": {annotation: value}});
 
-        let request = requests::<ObservedPod>(Some(namespace)).patch(name, &patch_params(), &patch);
-        if let Err(error) =
-            call_api("patching the pod", response::write(&self.client, request)).await
+        if let Err(error) = self.patch_pod(pod, metadata).await
             && !error.is_stale()
         {
             tracing::warn!(namespace, pod = name, annotation, %error, "failed to annotate a pod");
         }
+    }
+
+    /// Sets or removes the label `pawl.dev/leading`, unless the pod has changed since it was read.
+    pub(super) async fn write_leader_label(
+        &self,
+        pod: &ObservedPod,
+        label: Option<LeaderLabel>,
+    ) -> Result<(), ApplyError> {
+        self.patch_pod(pod, json!({"labels": {LEADING: label}}))
+            .await
+    }
+
+    async fn patch_pod(&self, pod: &ObservedPod, mut metadata: Value) -> Result<(), ApplyError> {
+        metadata["resourceVersion"] = json!(pod.metadata.resource_version);
+        let patch = Patch::Merge(json!({"metadata": metadata}));
+
+        let (namespace, name) = pod::namespace_and_name(pod);
+        let request = requests::<ObservedPod>(Some(namespace)).patch(name, &patch_params(), &patch);
+        call_api("patching the pod", response::write(&self.client, request)).await
     }
 
     /// Publishes Kubernetes events about an object. Failures are only logged.

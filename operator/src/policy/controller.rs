@@ -1,5 +1,5 @@
 //! The leader's work, which consists of two kube controllers. One reconciles policies, and the
-//! other keeps pods in sync.
+//! other keeps pods in sync. Beside them run the loops of [`super::leader_label`].
 //!
 //! Each controller deduplicates requests, never processes the same object concurrently, and
 //! requeues an object after the delay that its last run returned.
@@ -25,6 +25,7 @@ use super::{
     config_map::ObservedConfigMap,
     context::ReconcileContext,
     fetch::StatusClient,
+    leader_label::CandidateTable,
     pod::{self, ObservedPod},
     reconcile::{error_policy, reconcile},
     render,
@@ -96,7 +97,7 @@ impl PolicyController {
         let sender = sync_tx.clone();
         let map_changes = map_changes.then(move |maps| {
             let pods = maps.iter().flat_map(|map| shared.pods_mounting(map));
-            queue_sync(sender.clone(), pods.collect(), maps)
+            queue(sender.clone(), pods.collect(), maps)
         });
 
         // When a pod changes, record the change and sync the pod.
@@ -109,8 +110,10 @@ impl PolicyController {
             for pod in &pods {
                 sidecars.record_pod_change(pod, is_deleted(&shared.pods, pod), now);
             }
-            queue_sync(sync_tx.clone(), pods.clone(), pods)
+            queue(sync_tx.clone(), pods.clone(), pods)
         });
+
+        let (pod_changes, labels) = label_leaders(Arc::clone(&context), pod_changes);
 
         let reconciles =
             runtime::Controller::for_shared_stream(policy_changes.flat_map(stream::iter), policies)
@@ -143,6 +146,7 @@ impl PolicyController {
         tokio::select! {
             () = reconciles.for_each(|_| ready(())) => {}
             () = syncs.for_each(|_| ready(())) => {}
+            () = labels => {}
             () = sweep(&context) => {}
         }
     }
@@ -160,6 +164,7 @@ impl PolicyController {
             config_maps,
             pods,
             sidecars: Mutex::new(sidecars),
+            candidates: Mutex::new(CandidateTable::new()),
             backoffs: Mutex::default(),
             status_client: StatusClient::new(),
             writer: ApiWriter::new(self.client.clone(), &self.instance),
@@ -170,15 +175,33 @@ impl PolicyController {
     }
 }
 
-/// Queues `pods` for a sync, and then passes `changes` through, so that this can be a step in a
-/// stream of changes.
-async fn queue_sync<T>(
-    mut sync_tx: mpsc::Sender<Vec<Arc<ObservedPod>>>,
-    pods: Vec<Arc<ObservedPod>>,
-    changes: T,
-) -> T {
+/// Tracks the candidates for a leader's label. Returns `changes`, which the caller must keep
+/// polling, and the future that runs the candidates' loops.
+fn label_leaders(
+    context: Arc<ReconcileContext>,
+    changes: impl Stream<Item = Vec<Arc<ObservedPod>>>,
+) -> (
+    impl Stream<Item = Vec<Arc<ObservedPod>>>,
+    impl Future<Output = ()>,
+) {
+    let shared = Arc::clone(&context);
+    let record = move |pods: &[_]| shared.candidates.lock().record_changes(pods, &shared.pods);
+
+    let (sender, receiver) = mpsc::channel(CHANNEL_CAPACITY);
+    let initial = record(&context.pods.state());
+    let changes = changes.then(move |pods| queue(sender.clone(), record(&pods), pods));
+
+    let loops = stream::iter(initial).chain(receiver.flat_map(stream::iter));
+    let work =
+        loops.for_each_concurrent(None, move |candidate| candidate.run(Arc::clone(&context)));
+    (changes, work)
+}
+
+/// Queues `work`, and then passes `changes` through, so that this can be a step in a stream of
+/// changes.
+async fn queue<W, T>(mut sender: mpsc::Sender<Vec<W>>, work: Vec<W>, changes: T) -> T {
     // Sending fails only after both controllers have been dropped.
-    let _ = sync_tx.send(pods).await;
+    let _ = sender.send(work).await;
     changes
 }
 

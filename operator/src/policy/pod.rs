@@ -9,8 +9,8 @@ use std::{
 
 use k8s_openapi::{api::core::v1::Pod, apimachinery::pkg::apis::meta::v1::ObjectMeta};
 use kube::Resource;
-use pawl_crds::names::labels;
-use serde::Deserialize;
+use pawl_crds::{LeaderKey, names::labels};
+use serde::{Deserialize, Serialize};
 
 use crate::watch::Observed;
 
@@ -35,6 +35,10 @@ pub struct ObservedPod {
     pub policy_checksum: Option<String>,
     /// The value of the annotation `pawl.dev/restarted`.
     pub announced_restart: Option<String>,
+    /// The value of the annotation `pawl.dev/leader`, if it is valid.
+    pub leader_key: Option<LeaderKey>,
+    /// The value of the label `pawl.dev/leading`.
+    pub leader_label: Option<LeaderLabel>,
     /// The time of the application's restart, in RFC 3339 format with whole seconds.
     ///
     /// This is the start time of the oldest running container that may use the sidecar. If none is
@@ -56,6 +60,17 @@ impl Observed for ObservedPod {
     fn into_cached(self) -> Option<Self> {
         Some(self)
     }
+}
+
+/// A value of the label `pawl.dev/leading`.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug, Serialize)]
+pub enum LeaderLabel {
+    /// The pod is about to get the traffic. Any unknown value is read as this one.
+    #[serde(rename = "pending")]
+    Pending,
+    /// Services select the pod.
+    #[serde(rename = "true")]
+    Leading,
 }
 
 /// The state of a pod, as far as its sidecar is concerned.
@@ -91,10 +106,18 @@ pub fn state(pod: &ObservedPod) -> PodState {
         return PodState::NoSidecar;
     }
 
-    match pod.ip {
-        Some(ip) => PodState::Running(SocketAddr::new(ip, pod.admin_port)),
-        None => PodState::Starting,
-    }
+    admin_address(pod).map_or(PodState::Starting, PodState::Running)
+}
+
+/// Returns the address of the sidecar's admin server, once the pod has an IP address.
+pub fn admin_address(pod: &ObservedPod) -> Option<SocketAddr> {
+    pod.ip.map(|ip| SocketAddr::new(ip, pod.admin_port))
+}
+
+/// Returns whether the pod competes for the leader's label. It still does while it is being deleted,
+/// because no other pod can serve requests until it has released the key.
+pub fn may_lead(pod: &ObservedPod) -> bool {
+    pod.leader_key.is_some() && pod.has_sidecar && !pod.has_terminated
 }
 
 /// Returns whether the pod's sidecar may hold leases. This is the case from when the pod has a node

@@ -2,8 +2,8 @@
 //! `docs/development/operator.md`.
 //!
 //! A pod can respond with anything, so reports are not trusted. A report affects only what the
-//! status says about that pod, strings are sanitized to fit in a condition, and unknown fields are
-//! ignored.
+//! status says about that pod, and which pod of its group gets the leader's label. Strings are
+//! sanitized to fit in a condition, and unknown fields are ignored.
 
 use std::collections::BTreeMap;
 
@@ -27,6 +27,8 @@ pub struct SidecarReport {
     pub policies: BTreeMap<String, PolicyReport>,
     /// How many leases were lost since the sidecar opened each policy's backend.
     pub losses: LossCounts,
+    /// The fencing token with which the pod holds the key in its annotation `pawl.dev/leader`.
+    pub leader_token: Option<u64>,
 }
 
 /// Numbers of lost leases, keyed by the name of their policy and that of their [`LossReason`].
@@ -92,6 +94,7 @@ pub enum ReportError {
 struct StatusDocument {
     identity: String,
     policies: Vec<PolicyEntry>,
+    leader_token: Option<u64>,
 }
 
 /// One element of `policies` in the `/status` response.
@@ -138,7 +141,10 @@ pub fn parse(body: &[u8], namespace: &str, name: &str) -> Result<SidecarReport, 
         .filter(|entry| entry.namespace == namespace && is_policy_name(&entry.name))
         .take(MAX_POLICIES_PER_POD);
 
-    let mut report = SidecarReport::default();
+    let mut report = SidecarReport {
+        leader_token: document.leader_token,
+        ..SidecarReport::default()
+    };
     for entry in entries {
         for reason in LossReason::ALL.map(LossReason::as_str) {
             if let Some(count) = entry.losses.get(reason) {

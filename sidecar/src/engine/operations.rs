@@ -8,6 +8,7 @@ pub(super) mod get_lease;
 pub(super) mod grant;
 pub(super) mod handle;
 pub(super) mod inspect;
+pub(super) mod leader;
 pub(super) mod mark;
 pub(super) mod multi_key;
 pub(super) mod once;

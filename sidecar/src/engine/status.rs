@@ -16,8 +16,7 @@ use super::{
     state::{health::BackendHealth, policy::PolicyPhase},
 };
 
-/// Holds the latest status report, which the admin server can read from any thread. It is cheap to
-/// clone.
+/// Holds the latest status report, which the admin server reads. It is cheap to clone.
 #[derive(Clone, Debug)]
 pub struct StatusBoard(Arc<ArcSwap<StatusReport>>);
 

@@ -15,6 +15,7 @@ mod dev;
 mod golden;
 mod idempotency;
 mod key;
+mod leader;
 mod metrics;
 mod on_call;
 mod once;

@@ -5,8 +5,10 @@ use http::header::{ALLOW, CACHE_CONTROL, CONTENT_TYPE, HeaderValue, X_CONTENT_TY
 use http::{Method, Response, StatusCode};
 use http_body_util::Full;
 use prometheus::{Encoder, TextEncoder};
+use serde_json::Value;
+use tokio::sync::oneshot;
 
-use super::AdminState;
+use super::{AdminState, StatusRequests};
 use crate::problem::Problem;
 
 const TEXT_PLAIN: &str = "text/plain; charset=utf-8";
@@ -30,34 +32,34 @@ const METRICS_FAILED: Problem = Problem::new(
 
 impl AdminState {
     /// Routes one request and builds its response. Never blocks.
-    pub(super) fn handle(&self, method: &Method, path: &str) -> Response<Full<Bytes>> {
-        let handler: fn(&Self) -> Response<Full<Bytes>> = match path {
-            "/livez" => |_| build_response(StatusCode::OK, TEXT_PLAIN, "ok\n"),
-            "/readyz" => Self::readyz,
-            "/metrics" => Self::metrics,
-            "/status" => |admin| {
-                build_response(
-                    StatusCode::OK,
-                    APPLICATION_JSON,
-                    admin.status.status().to_string(),
-                )
-            },
+    pub(super) async fn handle(
+        &self,
+        method: &Method,
+        path: &str,
+        status: &StatusRequests,
+    ) -> Response<Full<Bytes>> {
+        // hyper omits the body of a response to HEAD.
+        let is_read = method == Method::GET || method == Method::HEAD;
+
+        match path {
+            "/livez" | "/readyz" | "/metrics" | "/status" if !is_read => {
+                let mut response = METHOD_NOT_ALLOWED.to_response();
+                let allowed = HeaderValue::from_static("GET, HEAD");
+                response.headers_mut().insert(ALLOW, allowed);
+                response
+            }
+            "/livez" => build_response(StatusCode::OK, TEXT_PLAIN, "ok\n"),
+            "/readyz" => self.readyz(),
+            "/metrics" => self.metrics(),
+            "/status" => {
+                let status = request_status(status).await.unwrap_or_default();
+                build_response(StatusCode::OK, APPLICATION_JSON, status.to_string())
+            }
             _ => {
                 let detail = "this server has /livez, /readyz, /metrics and /status";
-                return NOT_FOUND.with_detail(detail).to_response();
+                NOT_FOUND.with_detail(detail).to_response()
             }
-        };
-
-        // hyper omits the body of a response to HEAD.
-        if method == Method::GET || method == Method::HEAD {
-            return handler(self);
         }
-
-        let mut response = METHOD_NOT_ALLOWED.to_response();
-        response
-            .headers_mut()
-            .insert(ALLOW, HeaderValue::from_static("GET, HEAD"));
-        response
     }
 
     fn readyz(&self) -> Response<Full<Bytes>> {
@@ -91,6 +93,13 @@ impl AdminState {
             }
         }
     }
+}
+
+/// Returns `None` only if the server's task was dropped, which also closes this connection.
+async fn request_status(requests: &StatusRequests) -> Option<Value> {
+    let (sender, response) = oneshot::channel();
+    requests.send(sender).await.ok()?;
+    response.await.ok()
 }
 
 /// Builds a response that clients must neither cache nor sniff for another content type.

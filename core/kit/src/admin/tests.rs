@@ -25,7 +25,8 @@ fn start_server() -> TestServer {
         revision: "0",
     })
     .unwrap();
-    let admin = AdminState::new(readiness.clone(), registry, || json!({"policies": 2}));
+    let admin = AdminState::new(readiness.clone(), registry);
+    let status = || json!({"policies": 2});
 
     let server = AdminServer::bind("127.0.0.1:0".parse().unwrap(), admin).unwrap();
     let address = server.local_addr();
@@ -33,7 +34,7 @@ fn start_server() -> TestServer {
 
     let (stop, stopped) = oneshot::channel::<()>();
     let mut tasks = JoinSet::new();
-    tasks.spawn(server.run(async { drop(stopped.await) }));
+    tasks.spawn(server.run(status, async { drop(stopped.await) }));
 
     TestServer {
         address,

@@ -24,6 +24,8 @@ pub(super) struct SimulatedNode {
     client: Client,
     namespace: String,
     pub(super) pods: Vec<RunningPod>,
+    /// The annotation `pawl.dev/leader` of the pods that are created from now on.
+    pub(super) leader_key: Option<String>,
     kubelets: JoinSet<()>,
 }
 
@@ -40,6 +42,7 @@ impl SimulatedNode {
             client: harness.client.clone(),
             namespace: namespace.to_owned(),
             pods: Vec::new(),
+            leader_key: None,
             kubelets: JoinSet::new(),
         }
     }
@@ -50,7 +53,11 @@ impl SimulatedNode {
         let directory = TempDir::with_prefix("pawl-node-").expect("the directory can be created");
         let mount = directory.path().join("policies");
         fs::create_dir(&mount).expect("the directory can be created");
-        let sidecar = SidecarProcess::start_with_policy_dir(&[], name, &mount).await;
+        let leader = self
+            .leader_key
+            .as_ref()
+            .map(|key| ("PAWL_LEADER", key.into()));
+        let sidecar = SidecarProcess::start_with_policy_dir(leader.as_slice(), name, &mount).await;
 
         let pod = self.create_pod(name, policies, Some(sidecar.admin)).await;
         assert_eq!(
@@ -84,7 +91,7 @@ impl SimulatedNode {
     ) -> Pod {
         let api: Api<Pod> = Api::namespaced(self.client.clone(), &self.namespace);
         let port = admin.map_or(4601, |admin| admin.port()).to_string();
-        let pod = json!({
+        let mut pod = json!({
             "apiVersion": "v1", "kind": "Pod",
             "metadata": {
                 "name": name, "labels": {"pawl.dev/inject": "true"},
@@ -92,6 +99,10 @@ impl SimulatedNode {
             },
             "spec": {"containers": [{"name": "app", "image": "app:1"}]},
         });
+        if let Some(key) = &self.leader_key {
+            pod["metadata"]["annotations"]["pawl.dev/leader"] = json!(key);
+        }
+
         let pod = serde_json::from_value(pod).expect("a valid pod");
         let created = api
             .create(&PostParams::default(), &pod)

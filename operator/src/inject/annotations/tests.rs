@@ -33,6 +33,7 @@ fn missing_annotations_have_their_defaults() {
         socket: false,
         cli: false,
         bypass_mesh: None,
+        leader: None,
     };
     assert_eq!(settings, expected);
 

@@ -10,6 +10,7 @@ use crate::inject::{
 
 mod cli;
 mod golden;
+mod leader;
 mod meshes;
 mod properties;
 

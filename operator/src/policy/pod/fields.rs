@@ -9,11 +9,8 @@ use pawl_crds::{
 };
 use serde::Deserialize;
 
-use super::ObservedPod;
-use crate::{
-    inject::is_mesh_container,
-    response::{MetadataFields, Unused},
-};
+use super::{LeaderLabel, ObservedPod};
+use crate::{inject::is_mesh_container, response::MetadataFields};
 
 /// The termination grace period of a pod that does not set one.
 const DEFAULT_GRACE_PERIOD: Duration = Duration::from_secs(30);
@@ -22,9 +19,15 @@ const MAX_ANNOTATION_BYTES: usize = 64;
 
 #[derive(Deserialize)]
 pub(super) struct PodFields {
-    metadata: MetadataFields<Unused, AnnotationFields>,
+    metadata: MetadataFields<LabelFields, AnnotationFields>,
     spec: Option<SpecFields>,
     status: Option<StatusFields>,
+}
+
+#[derive(Default, Deserialize)]
+struct LabelFields {
+    #[serde(rename = "pawl.dev/leading")]
+    leading: Option<String>,
 }
 
 #[derive(Default, Deserialize)]
@@ -37,6 +40,8 @@ struct AnnotationFields {
     policy_checksum: Option<String>,
     #[serde(rename = "pawl.dev/restarted")]
     restarted: Option<String>,
+    #[serde(rename = "pawl.dev/leader")]
+    leader: Option<String>,
 }
 
 #[derive(Default, Deserialize)]
@@ -86,6 +91,7 @@ struct RunFields {
 
 impl From<PodFields> for ObservedPod {
     fn from(mut pod: PodFields) -> Self {
+        let labels = pod.metadata.labels.take().unwrap_or_default();
         let annotations = pod.metadata.annotations.take().unwrap_or_default();
         let spec = pod.spec.unwrap_or_default();
         let status = pod.status.unwrap_or_default();
@@ -109,6 +115,11 @@ impl From<PodFields> for ObservedPod {
             policies: policies.map(str::to_owned).collect(),
             policy_checksum: annotations.policy_checksum.filter(is_short),
             announced_restart: annotations.restarted.filter(is_short),
+            leader_key: annotations.leader.and_then(|text| text.parse().ok()),
+            leader_label: labels.leading.map(|value| match value.as_str() {
+                "true" => LeaderLabel::Leading,
+                _ => LeaderLabel::Pending,
+            }),
             restart_time: restart_time(&status),
             has_terminated: matches!(&*status.phase, "Succeeded" | "Failed"),
             has_sidecar: spec

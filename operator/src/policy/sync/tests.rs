@@ -32,7 +32,7 @@ fn report(read_generation: i64, served_generation: i64, state: ServingState) -> 
     };
     SidecarReport {
         policies: BTreeMap::from([("p".to_owned(), report)]),
-        losses: BTreeMap::new(),
+        ..SidecarReport::default()
     }
 }
 

@@ -44,7 +44,7 @@ async fn each_account_has_only_the_permissions_that_it_needs() {
         .await
         .expect("allowed for the administrator");
 
-    the_operator_may_only_annotate_labelled_pods(&harness).await;
+    the_operator_may_change_only_its_own_metadata_of_pods(&harness).await;
     the_check_may_only_create_pods_in_a_dry_run(&harness).await;
     frequent_writes_match_no_admission_policy(&harness).await;
     assert_check_fails_with(&harness, "no webhook reviews pods").await;
@@ -92,7 +92,7 @@ where
 }
 
 #[expect(clippy::too_many_lines, reason = "a table")]
-async fn the_operator_may_only_annotate_labelled_pods(harness: &ChartHarness) {
+async fn the_operator_may_change_only_its_own_metadata_of_pods(harness: &ChartHarness) {
     let pods: Api<Pod> = Api::namespaced(harness.server.client(), "shop");
     for (name, labels) in [
         ("bound", json!({"pawl.dev/inject": "true", "app": "shop"})),
@@ -132,7 +132,23 @@ async fn the_operator_may_only_annotate_labelled_pods(harness: &ChartHarness) {
         .await
         .expect("the annotation can be removed");
 
-    let other_field_error = "may change nothing of a pod but the annotation";
+    // The leader's label can be set only beside its annotation, but can always be removed.
+    let admin: Api<Pod> = Api::namespaced(harness.server.client(), "shop");
+    let label = |name: &str, value: Value| json!({"metadata": {"labels": {name: value}}});
+    let other_label_error = "may change no label of a pod but pawl.dev/leading";
+    for (leader, leading) in [(json!("p/k"), json!("true")), (Value::Null, Value::Null)] {
+        merge_patch(&admin, "bound", annotate("pawl.dev/leader", leader))
+            .await
+            .expect("allowed for the administrator");
+        merge_patch(&pods, "bound", label("pawl.dev/leading", leading))
+            .await
+            .expect("allowed for this account");
+
+        let rejection = merge_patch(&pods, "bound", label("new", json!("x"))).await;
+        assert!(rejection.unwrap_err().contains(other_label_error));
+    }
+
+    let other_field_error = "may change nothing of a pod but its own annotations";
     for (name, patch, expected) in [
         (
             "bound",
@@ -149,15 +165,21 @@ async fn the_operator_may_only_annotate_labelled_pods(harness: &ChartHarness) {
             annotate("pawl.dev/image", json!("evil:1")),
             other_annotation_error,
         ),
+        ("bound", label("app", json!("x")), other_label_error),
         (
             "bound",
-            json!({"metadata": {"labels": {"app": "x"}}}),
-            other_field_error,
+            label("pawl.dev/leading", json!("true")),
+            other_label_error,
         ),
         (
             "bound",
-            json!({"metadata": {"labels": {"pawl.dev/inject": null}}}),
-            other_field_error,
+            annotate("pawl.dev/leader", json!("p/k")),
+            other_annotation_error,
+        ),
+        (
+            "bound",
+            label("pawl.dev/inject", Value::Null),
+            other_label_error,
         ),
         (
             "bound",

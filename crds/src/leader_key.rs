@@ -1,0 +1,48 @@
+//! The value of the annotation `pawl.dev/leader`.
+
+use std::{fmt, str::FromStr};
+
+use pawl_lock::{Key, PolicyName, name::InvalidNameError};
+
+/// The key whose holder is the leader of a group of pods, written as `POLICY/KEY`.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct LeaderKey {
+    /// The policy, which is in the namespace of the pods.
+    pub policy: PolicyName,
+    /// The key, which may contain further slashes.
+    pub key: Key,
+}
+
+/// Why a string is not a [`LeaderKey`].
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum LeaderKeyError {
+    /// There is no slash.
+    #[error("there is no slash between the policy and the key")]
+    NoSlash,
+    /// The part before the first slash is not a policy's name.
+    #[error("the policy's name is invalid: {0}")]
+    Policy(InvalidNameError),
+    /// The part after the first slash is not a key.
+    #[error("the key is invalid: {0}")]
+    Key(InvalidNameError),
+}
+
+impl FromStr for LeaderKey {
+    type Err = LeaderKeyError;
+
+    /// Ignores surrounding whitespace, as all of Pawl's annotations do.
+    fn from_str(text: &str) -> Result<Self, LeaderKeyError> {
+        let (policy, key) = text.trim().split_once('/').ok_or(LeaderKeyError::NoSlash)?;
+
+        Ok(Self {
+            policy: PolicyName::try_new(policy).map_err(LeaderKeyError::Policy)?,
+            key: Key::try_new(key).map_err(LeaderKeyError::Key)?,
+        })
+    }
+}
+
+impl fmt::Display for LeaderKey {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.policy.as_str(), self.key.as_str())
+    }
+}

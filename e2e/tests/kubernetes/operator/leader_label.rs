@@ -1,0 +1,149 @@
+//! Tests that the label `pawl.dev/leading` follows a lock that real sidecars hold in Redis.
+
+use std::time::Duration;
+
+use kube::{
+    ResourceExt as _,
+    api::{DeleteParams, ListParams, Patch, PatchParams},
+};
+use pawl_e2e::{
+    harness::wait_for,
+    sidecar::{
+        POLICY_NAME,
+        requests::{acquire, call, redis_spec, start_redis},
+    },
+};
+use rustix::process::Signal;
+use serde_json::json;
+use tokio::{
+    net::TcpListener,
+    time::{Instant, sleep},
+};
+
+use super::{
+    harness::{OperatorHarness, TIMEOUT},
+    node::SimulatedNode,
+};
+
+const NAMESPACE: &str = "shop";
+const KEY: &str = "leader";
+const WAIT: &str = r#"{"wait":"30s","ttl":"5s","renew":"auto"}"#;
+
+/// Returns a node whose pods compete for [`KEY`] in the Redis at `url`.
+async fn create_group(harness: &OperatorHarness, namespace: &str, url: &str) -> SimulatedNode {
+    let mut node = SimulatedNode::new(harness, namespace).await;
+    node.leader_key = Some(format!("{POLICY_NAME}/{KEY}"));
+    harness
+        .apply_policy(namespace, POLICY_NAME, &redis_spec(url))
+        .await;
+    node
+}
+
+async fn run_two_pods(harness: &OperatorHarness, url: &str) -> SimulatedNode {
+    let mut node = create_group(harness, NAMESPACE, url).await;
+    for name in ["a", "b"] {
+        node.run_pod(name, POLICY_NAME).await;
+    }
+    for pod in &node.pods {
+        pod.wait_for_generation(POLICY_NAME, Some(1)).await;
+    }
+    node
+}
+
+async fn leader(harness: &OperatorHarness) -> Option<String> {
+    let params = ListParams::default().labels("pawl.dev/leading=true");
+    let pods = harness.pods(NAMESPACE).list(&params).await.unwrap().items;
+
+    assert!(pods.len() <= 1, "{pods:?}");
+    Some(pods.first()?.name_any())
+}
+
+async fn wait_for_leader(harness: &OperatorHarness, expected: Option<&str>) {
+    wait_for(&format!("the leader to be {expected:?}"))
+        .within(TIMEOUT)
+        .until(async || leader(harness).await.as_deref() == expected)
+        .await;
+}
+
+#[tokio::test]
+#[ignore = "waits for a ttl and for a second operator"]
+async fn the_label_follows_the_lock() {
+    let redis = start_redis(&[]);
+    let harness = OperatorHarness::new().await;
+    let operator = harness.start_serving_operator().await;
+    let node = run_two_pods(&harness, &redis.url()).await;
+    let (a, b) = (&node.pods[0].sidecar, &node.pods[1].sidecar);
+
+    let (lease, _) = acquire(a, KEY, WAIT).await;
+    wait_for_leader(&harness, Some("a")).await;
+    call(a, "DELETE", &lease, "").await;
+    wait_for_leader(&harness, None).await;
+
+    // A silent pod keeps the label after a poll has timed out, until another pod has the key.
+    acquire(b, KEY, WAIT).await;
+    wait_for_leader(&harness, Some("b")).await;
+    b.signal(Signal::STOP);
+    sleep(Duration::from_secs(4)).await;
+    assert_eq!(leader(&harness).await.as_deref(), Some("b"));
+    let (lease, _) = acquire(a, KEY, WAIT).await;
+    wait_for_leader(&harness, Some("a")).await;
+    b.signal(Signal::CONT);
+
+    // Without an operator, the lock moves and the label stays (invariant: Independent data path).
+    operator.terminate().await;
+    call(a, "DELETE", &lease, "").await;
+    acquire(b, KEY, WAIT).await;
+    assert_eq!(leader(&harness).await.as_deref(), Some("a"));
+
+    // A pod that is being deleted can lead until it has ended.
+    let (pods, params) = (harness.pods(NAMESPACE), PatchParams::default());
+    let finalizer = Patch::Merge(json!({"metadata": {"finalizers": ["example.org/keep"]}}));
+    pods.patch("b", &params, &finalizer).await.unwrap();
+    pods.delete("b", &DeleteParams::default()).await.unwrap();
+    let _operator = harness.start_operator("pawl-operator-b");
+    wait_for_leader(&harness, Some("b")).await;
+
+    b.kill();
+    let ended = Patch::Merge(json!({"status": {"phase": "Failed"}}));
+    pods.patch_status("b", &params, &ended).await.unwrap();
+    wait_for_leader(&harness, None).await;
+
+    // A pod that leaves its group loses the label.
+    acquire(a, KEY, WAIT).await;
+    wait_for_leader(&harness, Some("a")).await;
+    let leave = Patch::Merge(json!({"metadata": {"annotations": {"pawl.dev/leader": null}}}));
+    pods.patch("a", &params, &leave).await.unwrap();
+    wait_for_leader(&harness, None).await;
+}
+
+/// The tenant has more pods than the operator polls at a time, and each poll takes a full timeout.
+#[tokio::test]
+#[ignore = "creates 400 pods"]
+async fn silent_pods_do_not_delay_the_label_of_another_namespace() {
+    let redis = start_redis(&[]);
+    let harness = OperatorHarness::new().await;
+    let _operator = harness.start_serving_operator().await;
+    let node = run_two_pods(&harness, &redis.url()).await;
+
+    let never_accepts = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let address = never_accepts.local_addr().ok();
+    let tenant = create_group(&harness, "tenant", &redis.url()).await;
+    for number in 0..400 {
+        let name = format!("silent-{number}");
+        tenant.create_pod(&name, POLICY_NAME, address).await;
+    }
+
+    let mut delays = Vec::new();
+    for pod in node.pods.iter().cycle().take(7) {
+        let (lease, _) = acquire(&pod.sidecar, KEY, WAIT).await;
+        let granted_at = Instant::now();
+        wait_for_leader(&harness, Some(&pod.name)).await;
+        delays.push(granted_at.elapsed());
+        call(&pod.sidecar, "DELETE", &lease, "").await;
+    }
+
+    delays.sort();
+    println!("the label followed the lock after {delays:?}");
+    let median = delays[delays.len() / 2];
+    assert!(median < Duration::from_secs(2), "{delays:?}");
+}
