@@ -6,8 +6,9 @@
 //!
 //! * It replaces a URL that contains a password with a placeholder. An inner run that finds
 //!   this value shares the outer run's sidecar, if both have the same policy.
-//! * Unless it has `--set`, it sets `PAWL_URL` for client libraries. An inner run recognizes that
-//!   value, and does not take it for the user's choice.
+//! * It sets `PAWL_URL` for client libraries, unless it has `--set`, or their variables are meant
+//!   for another sidecar. An inner run recognizes that value, and does not take it for the user's
+//!   choice.
 
 use std::process::Command;
 
@@ -20,6 +21,8 @@ use crate::error::CliError;
 pub(crate) const BACKEND_VARIABLE: &str = "PAWL_BACKEND";
 const SET_VARIABLE: &str = "PAWL_SET";
 const URL_VARIABLE: &str = "PAWL_URL";
+/// The variables that show that client libraries are meant to use a running sidecar.
+const RUNNING_SIDECAR_VARIABLES: [&str; 2] = ["PAWL_POLICY", "PAWL_TOKEN_FILE"];
 /// The variable with an [`OuterSidecar`], as JSON.
 const OUTER_VARIABLE: &str = "PAWL_OUTER_SIDECAR";
 
@@ -66,7 +69,11 @@ impl OuterSidecar {
         if variable(BACKEND_VARIABLE).is_some_and(|url| may_have_password(&url)) {
             command.env(BACKEND_VARIABLE, self.placeholder());
         }
-        if options.policy_fields.is_empty() {
+
+        let expects_other_sidecar = RUNNING_SIDECAR_VARIABLES
+            .into_iter()
+            .any(|name| variable(name).is_some());
+        if options.policy_fields.is_empty() && !expects_other_sidecar {
             command.env(URL_VARIABLE, &self.url);
         } else {
             // The user has not set it, so it can only be that of a run further out.

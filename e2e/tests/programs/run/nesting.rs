@@ -114,6 +114,14 @@ fn client_libraries_get_the_private_sidecar_only_if_it_is_the_one_in_the_variabl
             false,
         ),
         (format!("pawl run --backend {url}"), false),
+        (
+            format!("PAWL_POLICY=payments PAWL_BACKEND={url} pawl run"),
+            false,
+        ),
+        (
+            format!("PAWL_TOKEN_FILE=token PAWL_BACKEND={url} pawl run"),
+            false,
+        ),
     ] {
         let mut run = fixture.shell(&format!("{outer_run} k printenv PAWL_URL"));
         run.assert_exit(i32::from(!has_url));
