@@ -228,6 +228,7 @@ impl<'a> SidecarClient<'a> {
             url: private.url().to_owned(),
             location: location.clone(),
             policy_fields: options.all_policy_fields(),
+            has_password: private.has_password(),
         });
 
         let client = Self::for_private_url(options, private.stable_url(), location)?;

@@ -94,6 +94,7 @@ impl SocketDirectory {
             "version": env!("CARGO_PKG_VERSION"),
             "url": url.to_string(),
             "location": policy.to_string(),
+            "hasPassword": policy.has_password_in_url(),
         });
 
         // This fails only if the parent is gone, and then standard input is closed too.

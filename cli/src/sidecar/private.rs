@@ -50,12 +50,13 @@ pub(super) struct BackendUrl {
 
 /// The line that the sidecar prints once its socket accepts connections, or if it cannot start.
 #[derive(Debug, Default, Deserialize)]
-#[serde(default)]
+#[serde(default, rename_all = "camelCase")]
 struct Announcement {
     error: Option<String>,
     version: String,
     url: String,
     location: String,
+    has_password: Option<bool>,
 }
 
 /// A running private sidecar. Dropping this drains it and waits for its exit, because the keys that
@@ -170,6 +171,11 @@ impl PrivateSidecar {
     /// Returns the server and the prefix, without a password.
     pub(super) fn location(&self) -> &str {
         &self.announcement.location
+    }
+
+    /// Returns whether the backend's URL contains a password. Only the sidecar parses that URL.
+    pub(super) fn has_password(&self) -> bool {
+        self.announcement.has_password.unwrap_or(true)
     }
 
     /// Returns the pipe that keeps the sidecar alive for as long as any process has it.

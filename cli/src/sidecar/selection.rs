@@ -49,6 +49,8 @@ pub(super) struct OuterSidecar {
     pub(super) location: String,
     /// The assignments of `PAWL_SET` and `--set` that define its policy.
     pub(super) policy_fields: Vec<String>,
+    /// Whether the URL of its backend contains a password.
+    pub(super) has_password: bool,
 }
 
 impl OuterSidecar {
@@ -66,7 +68,7 @@ impl OuterSidecar {
         let json = serde_json::to_string(self).expect("strings can be serialized");
         command.env(OUTER_VARIABLE, json);
 
-        if variable(BACKEND_VARIABLE).is_some_and(|url| may_have_password(&url)) {
+        if self.has_password {
             command.env(BACKEND_VARIABLE, self.placeholder());
         }
 
@@ -80,15 +82,6 @@ impl OuterSidecar {
             command.env_remove(URL_VARIABLE);
         }
     }
-}
-
-/// Returns whether a URL has a password parameter, or a login other than a user of Postgres.
-fn may_have_password(url: &str) -> bool {
-    let is_user = |start: &str| start.starts_with("postgres") && start.matches(':').count() == 1;
-    let has_login = url
-        .rsplit_once('@')
-        .is_some_and(|(start, _)| !is_user(start));
-    has_login || url.contains("password=")
 }
 
 impl SidecarOptions {
@@ -178,21 +171,4 @@ fn local_url() -> String {
         .map(|path| format!("unix:{path}"))
         .or(variable("PAWL_LISTEN").map(|address| format!("http://{address}")))
         .unwrap_or_else(|| DEFAULT_URL.into())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_user_of_postgres_is_no_password() {
-        assert!(!may_have_password("postgres://app@db:5432/app"));
-        for url in [
-            "postgres://app:x@db/app",
-            "postgres://app@db/app?password=x",
-            "redis://x@db",
-        ] {
-            assert!(may_have_password(url), "{url}");
-        }
-    }
 }

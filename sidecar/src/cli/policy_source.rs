@@ -221,7 +221,9 @@ fn build_policy(url: BackendUrl, assignments: &[&str]) -> Result<InlinePolicy, C
         refusal(setting, &PolicyParseError::Invalid(violations))
     })?;
     let policy = InlinePolicy::try_new(policy, url.login).map_err(|error| refusal(SET, &error))?;
-    Ok(policy.with_tls_files(url.tls_files))
+    Ok(policy
+        .with_tls_files(url.tls_files)
+        .with_password_in_url(url.has_password))
 }
 
 /// Sets a field of the document. Its path is relative to `spec`, unless it starts with `spec` or

@@ -18,6 +18,7 @@ pub struct InlinePolicy {
     policy: Box<LockPolicy>,
     settings: Box<PolicySettings>,
     login: OptionalLogin,
+    has_password_in_url: bool,
     tls_files: Vec<(SecretFile, PathBuf)>,
 }
 
@@ -30,6 +31,7 @@ impl InlinePolicy {
         Ok(Self {
             settings: Box::new(settings(&policy, PolicyOrigin::default())?),
             policy: Box::new(policy),
+            has_password_in_url: login.password.is_some(),
             login,
             tls_files: Vec::new(),
         })
@@ -39,6 +41,20 @@ impl InlinePolicy {
     #[must_use]
     pub fn with_tls_files(self, tls_files: Vec<(SecretFile, PathBuf)>) -> Self {
         Self { tls_files, ..self }
+    }
+
+    /// Sets whether the URL itself contained a password, as opposed to a variable of libpq.
+    #[must_use]
+    pub fn with_password_in_url(self, has_password_in_url: bool) -> Self {
+        Self {
+            has_password_in_url,
+            ..self
+        }
+    }
+
+    /// Returns whether the URL itself contained a password.
+    pub const fn has_password_in_url(&self) -> bool {
+        self.has_password_in_url
     }
 
     /// Returns the paths of the TLS files that the URL has named.

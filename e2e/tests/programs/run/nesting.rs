@@ -55,6 +55,10 @@ fn a_script_locks_where_it_would_without_the_outer_run() {
             &with_variable,
             "PAWL_SET=keys.prefix=shop pawl run -n in-shop true",
         ),
+        (
+            &with_variable.replace("//", "//default:@"),
+            "PAWL_SET=keys.prefix=shop pawl run -n in-shop true",
+        ),
         (&with_password, "pawl run -n on-protected true"),
         (
             &with_password,

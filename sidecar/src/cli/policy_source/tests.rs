@@ -175,6 +175,22 @@ fn a_login_without_a_colon_is_a_password_for_redis() {
 }
 
 #[test]
+fn an_at_sign_alone_does_not_make_a_url_secret() {
+    for (url, expected) in [
+        ("sentinel:main@a", false),
+        ("redis://ann:@h", false),
+        ("postgres://ann@h:5432/db", false),
+        ("sentinel::hunter2@main@a", true),
+        ("redis://hunter2@h", true),
+        ("postgres://ann:hunter2@h/db", true),
+        ("postgres://ann@h/db?password=hunter2", true),
+    ] {
+        let policy = build_in(&[("PGPASSWORD", "other")], url, &[]).unwrap();
+        assert_eq!(policy.has_password_in_url(), expected, "{url}");
+    }
+}
+
+#[test]
 fn the_url_wins_over_the_variables_of_libpq() {
     let environment = [
         ("PGUSER", "bob"),
