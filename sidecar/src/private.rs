@@ -6,7 +6,7 @@
 
 use std::{
     env,
-    fs::{File, Permissions},
+    fs::{self, File, Permissions},
     io::{self, BufRead as _, Read as _, Write as _},
     os::unix::fs::PermissionsExt as _,
     path::PathBuf,
@@ -69,18 +69,23 @@ pub(crate) fn announce_error(error: &ConfigError) -> ExitCode {
 pub(crate) struct SocketDirectory(TempDir);
 
 impl SocketDirectory {
-    /// Creates a new directory in `TMPDIR`, or in `/tmp` if that is relative or too long.
+    /// Creates a new directory in `TMPDIR`, or in `/tmp` if that is relative, too long or missing.
     pub(crate) fn create() -> io::Result<Self> {
         let mut parent = env::temp_dir();
-        if parent.is_relative() || parent.as_os_str().len() > MAX_TEMP_DIR_BYTES {
+        if parent.is_relative() || parent.as_os_str().len() > MAX_TEMP_DIR_BYTES || !parent.is_dir()
+        {
             parent = "/tmp".into();
         }
 
-        tempfile::Builder::new()
+        let owner_only = Permissions::from_mode(0o700);
+        let directory = tempfile::Builder::new()
             .prefix("pawl-")
-            .permissions(Permissions::from_mode(0o700))
-            .tempdir_in(parent)
-            .map(Self)
+            .permissions(owner_only.clone())
+            .tempdir_in(parent)?;
+
+        // With a umask such as 177, not even the owner could enter it.
+        fs::set_permissions(directory.path(), owner_only)?;
+        Ok(Self(directory))
     }
 
     pub(crate) fn socket_path(&self) -> PathBuf {

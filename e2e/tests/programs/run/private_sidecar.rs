@@ -219,11 +219,24 @@ fn an_unusable_temporary_directory_and_the_variables_of_a_server_do_no_harm() {
     let setup = Setup::new();
     for variable in [
         ("TMPDIR", format!("/{}", "x".repeat(100))),
+        ("TMPDIR", "/deleted/by/a/job".into()),
         ("PAWL_LISTEN", "0.0.0.0:4600".into()),
     ] {
         let mut command = setup.command("run --backend URL k true");
         TestProcess::start(command.envs([variable])).assert_exit(0);
     }
+}
+
+/// Scripts that write secrets set this umask. Root could enter the directory with any mode.
+#[test]
+fn the_umask_does_not_close_the_directory_of_the_socket() {
+    let setup = Setup::new();
+    let line = format!(
+        "umask 177; PAWL_BACKEND={} pawl run k -c 'stat -c %a $(dirname ${{PAWL_URL#unix:}})'",
+        setup.url
+    );
+
+    assert_eq!(setup.fixture.shell(&line).assert_exit(0), "700\n");
 }
 
 /// Nothing ends the daemon, because the wrapper and the guard are killed together.
