@@ -199,7 +199,11 @@ impl BackendUrl {
         }
 
         if settings.get(Setting::Certificate).is_some() != settings.get(Setting::Key).is_some() {
-            let problem = "the URL has only one of a client certificate and its key";
+            let given = match settings.get(Setting::Key) {
+                Some(_) => settings.describe(Setting::Key),
+                None => settings.describe(Setting::Certificate),
+            };
+            let problem = format!("{given} is only one of a client certificate and its key");
             return Err(BackendUrlError::new(
                 problem,
                 "name both files, or write sslrootcert for the server's authority",

@@ -31,7 +31,8 @@ pub fn tls_error_reason(error: &Error) -> &'static str {
 pub fn tls_explanation(reason: &str) -> &'static str {
     match reason {
         "not_tls" => {
-            "does not speak TLS at this port: use its TLS port, or leave TLS out of the policy"
+            "does not speak TLS at this port: use its TLS port, or leave TLS out of the policy \
+             (in the URL of Postgres, write sslmode=disable)"
         }
         "tls_expected" => {
             "speaks TLS at this port: use TLS in the policy, or its port for plain text"

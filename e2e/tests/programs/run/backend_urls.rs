@@ -8,10 +8,11 @@ use pawl_e2e::server::{
 use pawl_fixtures::cli::{CliFixture, EXIT_BUSY, EXIT_UNAVAILABLE, EXIT_USAGE, TestProcess};
 
 /// Starts a server on which the role `app` needs the password `s3cret`, except for the database
-/// `postgres`.
+/// `postgres`, and for `template1`, which needs a client certificate.
 fn start_postgres(options: PostgresOptions) -> PostgresServer {
     let server = PostgresServer::start(PostgresOptions {
-        hba: "host postgres all all trust\nhost all all all scram-sha-256\nlocal all all trust"
+        hba: "host postgres all all trust\nhostssl template1 all all trust clientcert=verify-ca\n\
+              host all all all scram-sha-256\nlocal all all trust"
             .into(),
         ..options
     });
@@ -73,6 +74,10 @@ fn what_psql_accepts_works_too() {
                 "postgres://?host=127.0.0.1&port={port}&dbname=shop.prod&user=app&password=s3cret"
             ),
         ),
+        (
+            "PGSSLROOTCERT=ca.crt PGSSLCERT=client.crt PGSSLKEY=client.key",
+            base.replace("shop.prod", "template1"),
+        ),
         ("PGSSLMODE=verify-full PGSSLROOTCERT=ca.crt", base.clone()),
         (
             "PGUSER=app PGPASSWORD=s3cret PGPORT=1 PGDATABASE=none",
@@ -99,6 +104,12 @@ fn no_password_goes_to_a_server_that_it_is_not_meant_for() {
     ] {
         lock(&fixture, variables, &url).assert_exit_with(EXIT_UNAVAILABLE, expected);
     }
+
+    // This address reaches the same server, but does not count as the loopback.
+    let remote = url.replace("127.0.0.1", "0.0.0.0");
+    lock(&fixture, "PGPASSWORD=s3cret", &remote)
+        .assert_exit_with(EXIT_UNAVAILABLE, "sslmode=disable");
+    lock(&fixture, "PGPASSWORD=s3cret PGSSLMODE=disable", &remote).assert_exit(0);
 
     // The password is not in the argument, and the command keeps it.
     fixture

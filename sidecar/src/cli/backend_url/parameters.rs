@@ -83,7 +83,7 @@ const POSTGRES: ParameterTable = &[
     (
         "channel_binding=prefer channel_binding=disable gssencmode=prefer gssencmode=disable \
          requiressl=0 sslsni=1 sslcompression sslnegotiation=postgres pgbouncer=false \
-         ssl_min_protocol_version=TLSv1.2 target_session_attrs=any \
+         ssl_min_protocol_version=TLSv1.2 sslcertmode=allow target_session_attrs=any \
          target_session_attrs=read-write target_session_attrs=primary",
         Ignore,
     ),
@@ -113,9 +113,12 @@ const POSTGRES: ParameterTable = &[
 ];
 
 /// The variables of libpq that protect a connection, each with the parameter that it stands for.
-const LIBPQ_VARIABLES: [(&str, &str); 10] = [
+const LIBPQ_VARIABLES: [(&str, &str); 13] = [
     ("PGSSLMODE", "sslmode"),
     ("PGSSLROOTCERT", "sslrootcert"),
+    ("PGSSLCERT", "sslcert"),
+    ("PGSSLKEY", "sslkey"),
+    ("PGSSLCERTMODE", "sslcertmode"),
     ("PGREQUIRESSL", "requiressl"),
     ("PGCHANNELBINDING", "channel_binding"),
     ("PGGSSENCMODE", "gssencmode"),

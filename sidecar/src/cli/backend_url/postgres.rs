@@ -2,6 +2,8 @@
 //! `psql`. No variable selects the server or the database, because the lock would then depend on
 //! the environment of each caller.
 
+use std::net::IpAddr;
+
 use pawl_kit::secrets::Secret;
 
 use super::{
@@ -67,8 +69,8 @@ pub(super) fn apply_settings(
             )
         }
         _ => {
+            let query = apply_tls(url, settings, &servers, url_wants_tls)?;
             let servers: Vec<String> = servers.iter().map(Server::authority).collect();
-            let query = apply_tls(url, settings, url_wants_tls)?;
             format!("postgres://{}/{database}{query}", servers.join(","))
         }
     };
@@ -118,6 +120,11 @@ fn resolve_servers(
 }
 
 impl Server {
+    fn is_loopback(&self) -> bool {
+        self.host.eq_ignore_ascii_case("localhost")
+            || self.host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+    }
+
     fn authority(&self) -> String {
         let port = self.port.as_ref().map(|port| format!(":{port}"));
         let port = port.unwrap_or_default();
@@ -154,14 +161,20 @@ fn add_default_login(login: &mut OptionalLogin, servers: &[Server], variable: Re
 fn apply_tls(
     url: &mut BackendUrl,
     mut settings: ConnectionSettings,
+    servers: &[Server],
     url_wants_tls: bool,
 ) -> Result<String, BackendUrlError> {
-    let is_required = [Setting::TlsRequired, Setting::ChannelBindingRequired]
-        .iter()
-        .any(|setting| settings.get(*setting).is_some());
+    let trusts_system = settings.get(Setting::Authorities) == Some("system");
+    let is_required = trusts_system
+        || [Setting::TlsRequired, Setting::ChannelBindingRequired]
+            .iter()
+            .any(|setting| settings.get(*setting).is_some());
     let described_mode = settings.describe(Setting::SslMode);
     let mode = match settings.get(Setting::SslMode) {
-        None if !settings.wants_tls() => return Ok(String::new()),
+        // libpq would try TLS first, so nothing may cross a network in plain text.
+        None if !settings.wants_tls() && servers.iter().all(Server::is_loopback) => {
+            return Ok(String::new());
+        }
         None => "require",
         Some("disable") if is_required => {
             let problem =
@@ -187,7 +200,7 @@ fn apply_tls(
     let query = format!("?sslmode={mode}");
 
     // The system's authorities are the default, and the name is always verified with them.
-    if settings.get(Setting::Authorities) == Some("system") {
+    if trusts_system {
         settings.remove(Setting::Authorities);
     }
     url.add_tls_files(&settings)?;

@@ -31,16 +31,19 @@ fn every_form_of_url_becomes_a_valid_policy() {
         "redlock:a:1,redis://b:2/3,c": {"redlock": {"nodes": nodes}},
         "sentinel:main@a,b:5000": {"redis": {"sentinel": {"masterName": "main", "nodes": ["a:26379", "b:5000"]}}},
         "cluster:[::1],b:7000": {"redis": {"cluster": {"nodes": ["[::1]:6379", "b:7000"]}}},
-        "postgresql://db:6432/app": {"postgres": {"url": "postgres://db:6432/app"}},
+        "postgresql://db:6432/app": {"postgres": {"url": "postgres://db:6432/app?sslmode=require"}},
+        "postgres://db/app?sslmode=disable": {"postgres": {"url": "postgres://db/app?sslmode=disable"}},
+        "postgres://localhost,127.0.0.2,[::1]/app": {"postgres": {"url": "postgres://localhost,127.0.0.2,[::1]/app"}},
+        "postgres://localhost/app?host=db": {"postgres": {"url": "postgres://db/app?sslmode=require"}},
         "postgres://ann@a,b/app?mode=row&sslmode=require": {"postgres": {"url": "postgres://a,b/app?sslmode=require", "mode": "Row"}},
         "postgres://ann@/app?host=/run/postgresql": {"postgres": {"url": "postgres:///app?host=/run/postgresql"}},
-        "postgresql+asyncpg://[::1]:1,b/app?schema=public&pgbouncer=true": {"postgres": {"url": "postgres://[::1]:1,b/app", "mode": "Row"}},
+        "postgresql+asyncpg://[::1]:1,b/app?schema=public&pgbouncer=true": {"postgres": {"url": "postgres://[::1]:1,b/app?sslmode=require", "mode": "Row"}},
         "postgres://db/app?channel_binding=require": {"postgres": {"url": "postgres://db/app?sslmode=require", "channelBinding": "Require"}},
         "postgres://db/app?ssl=true": {"postgres": {"url": "postgres://db/app?sslmode=require"}},
         "postgres://db/app?sslmode=verify-ca&sslrootcert=system": {"postgres": {"url": "postgres://db/app?sslmode=verify-ca"}},
         "postgres://localhost/a%2Eb?host=/cloudsql/p:r:i": {"postgres": {"url": "postgres:///a.b?host=/cloudsql/p:r:i"}},
         "postgres://%2Frun%2Fpg:5433/app": {"postgres": {"url": "postgres:///app?host=/run/pg&port=5433"}},
-        "postgres://x/y?host=a,b&port=1&dbname=app": {"postgres": {"url": "postgres://a:1,b:1/app"}},
+        "postgres://x/y?host=a,b&port=1&dbname=app": {"postgres": {"url": "postgres://a:1,b:1/app?sslmode=require"}},
         "valkeys://cache?db=2": {"redis": {"url": "rediss://cache:6379/2"}},
         "redis://cache?ssl=True": {"redis": {"url": "rediss://cache:6379", "tls": {}}},
         "redis+unix:///run/redis.sock?db=1": {"redis": {"url": "unix:///run/redis.sock?db=1"}},
@@ -217,20 +220,24 @@ fn the_url_wins_over_the_variables_of_libpq() {
 
 #[test]
 fn no_variable_that_protects_the_password_is_ignored() {
-    let build_with = |name, value| build_in(&[(name, value)], "postgres://ann@h/db", &[]);
+    let build_with = |name, value| build_in(&[(name, value)], "postgres://ann@localhost/db", &[]);
 
     for (name, value, expected) in [
         (
             "PGREQUIRESSL",
             "1",
-            json!({"url": "postgres://h/db?sslmode=require"}),
+            json!({"url": "postgres://localhost/db?sslmode=require"}),
         ),
         (
             "PGCHANNELBINDING",
             "require",
-            json!({"url": "postgres://h/db?sslmode=require", "channelBinding": "Require"}),
+            json!({"url": "postgres://localhost/db?sslmode=require", "channelBinding": "Require"}),
         ),
-        ("PGGSSENCMODE", "disable", json!({"url": "postgres://h/db"})),
+        (
+            "PGGSSENCMODE",
+            "disable",
+            json!({"url": "postgres://localhost/db"}),
+        ),
     ] {
         let expected: BackendSpec = serde_json::from_value(json!({"postgres": expected})).unwrap();
         let policy = build_with(name, value).unwrap();
@@ -239,6 +246,7 @@ fn no_variable_that_protects_the_password_is_ignored() {
 
     for (name, value) in [
         ("PGGSSENCMODE", "require"),
+        ("PGSSLCERTMODE", "require"),
         ("PGREQUIREAUTH", "scram-sha-256"),
     ] {
         for url in ["postgres://ann@h/db", "postgres://ann@/db?host=/run"] {
@@ -297,6 +305,10 @@ fn a_url_whose_meaning_cannot_be_kept_is_refused_without_its_password() {
         (
             "postgres://h/db?sslrootcert=/none",
             "sslrootcert=/none is not a file",
+        ),
+        (
+            "postgres://h/db?sslrootcert=system&sslmode=disable",
+            "contradicts",
         ),
         ("postgres://h/my%20db", "the name of the database may have"),
         ("postgres://h", "names no database"),
