@@ -208,13 +208,22 @@ pub(super) fn parse(
 
     for parameter in query.split('&').filter(|parameter| !parameter.is_empty()) {
         let (name, value) = parameter.split_once('=').unwrap_or((parameter, ""));
-        let value = percent_decode(value);
+        // The clients of Redis decode a query like a form, and libpq does not.
+        let value = match kind {
+            BackendKind::Redis => percent_decode(&value.replace('+', " ")),
+            _ => percent_decode(value),
+        };
 
         match find_treatment(kind, name, &value) {
             // A script has expanded a variable that is not set.
             Some(Map(Setting::SslMode)) if value.is_empty() => {
                 let remedy = "write sslmode=require or sslmode=disable";
                 return Err(BackendUrlError::new("the URL's sslmode is empty", remedy));
+            }
+            // redis-py takes the first value, and go-redis the last.
+            Some(Map(setting)) if kind == BackendKind::Redis && settings.get(setting).is_some() => {
+                let problem = format!("the URL has the parameter {name} twice");
+                return Err(BackendUrlError::new(problem, "remove one of them"));
             }
             Some(Map(setting)) => settings.set(setting, name, &value),
             Some(MapTo(setting, value)) => settings.set(setting, name, value),

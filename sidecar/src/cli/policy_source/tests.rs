@@ -194,6 +194,14 @@ fn an_at_sign_alone_does_not_make_a_url_secret() {
 }
 
 #[test]
+fn a_plus_in_a_parameter_is_a_space_only_for_redis() {
+    for (url, expected) in [("redis://h", "a b+"), ("postgres://h/db", "a+b+")] {
+        let policy = build(&format!("{url}?password=a+b%2B"), &[]).unwrap();
+        assert_eq!(policy.login().password.as_ref().unwrap().expose(), expected);
+    }
+}
+
+#[test]
 fn the_url_wins_over_the_variables_of_libpq() {
     let environment = [
         ("PGUSER", "bob"),
@@ -313,6 +321,7 @@ fn a_url_whose_meaning_cannot_be_kept_is_refused_without_its_password() {
         ("postgres://h/my%20db", "the name of the database may have"),
         ("postgres://h", "names no database"),
         ("postgres:///db", "names no host"),
+        ("redis://h?db=1&db=2", "parameter db twice"),
         ("redis://h/1?db=2", "another in the parameter db"),
         ("rediss://h?ssl_cert_reqs=none", "always verified"),
     ] {
