@@ -205,6 +205,18 @@ fn term_int_quit_hup_and_the_stop_signals_end_a_waiter() {
     assert!(!fixture.path("ran").exists());
 }
 
+/// systemd counts the exit code 143 as a failure, but not a death by TERM.
+#[test]
+fn a_leader_releases_its_key_and_dies_by_term() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    let (mut leader, _) = fixture.start_holder("--standby k", "");
+
+    leader.signal(Signal::TERM);
+
+    assert_eq!(leader.wait_for_exit().signal(), Some(Signal::TERM.as_raw()));
+    fixture.run("-n k", "true").assert_exit(0);
+}
+
 #[test]
 fn a_standby_ignores_the_signals_that_are_meant_for_a_running_server() {
     let (fixture, _sidecar) = CliFixture::with_sidecar();
