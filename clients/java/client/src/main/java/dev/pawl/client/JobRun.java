@@ -53,4 +53,17 @@ public final class JobRun extends Lease {
     Optional<Duration> override = Optional.of(Durations.bounded("keep", keep));
     finish(state -> state.mark(override));
   }
+
+  /**
+   * Releases the lease, and has the job skipped for some time, whether or not its work is complete.
+   * Unlike {@link #markDone(Duration)}, this succeeds in the margin before {@link #expireAfter}.
+   *
+   * @param keep how long from now the job is skipped, which may be zero
+   * @throws LostException if that limit has passed, or the lease was lost for another reason
+   * @throws UnavailableException with the code {@code not_marked}, if the mark is not confirmed
+   */
+  public void closeFor(Duration keep) {
+    Duration bounded = Durations.bounded("keep", keep);
+    finish(state -> state.closeFor(bounded));
+  }
 }

@@ -156,7 +156,11 @@ final class LeaseState {
   }
 
   void onLost(Consumer<? super LostException> handler) {
-    addListener(() -> Threads.runHandler(() -> handler.accept(lostError())));
+    addListener(
+        () -> {
+          LostException lost = lostError();
+          Threads.runHandler(() -> handler.accept(lost));
+        });
   }
 
   /** Like {@link #onLost}, for a task that does not block and must not wait for any handler. */
@@ -197,7 +201,35 @@ final class LeaseState {
   /** Like {@link #release}, but marks the run unless the lease is lost. */
   void mark(Optional<Duration> keep) {
     // Work that saw a loss may have returned early for that very reason.
-    Optional<String> failure = finish(() -> loss == null ? sendMark(keep) : sendRelease());
+    requireMarked(finish(() -> loss == null ? sendMark(keep) : sendRelease()));
+  }
+
+  /** See {@link JobRun#closeFor}. */
+  void closeFor(Duration keep) {
+    Optional<String> failure =
+        finish(
+            () -> {
+              mutex.run(this::dismissExpirySignal);
+              return loss == null && !keep.isZero() ? sendMark(Optional.of(keep)) : sendRelease();
+            });
+
+    if (!keep.isZero()) {
+      requireMarked(failure);
+    }
+  }
+
+  /**
+   * Forgets a loss that only announced {@link #expiresAt}, if the work has ended in time. Needs the
+   * mutex. The release must have begun, so that the lease never counts as held again.
+   */
+  private void dismissExpirySignal() {
+    boolean hasTimeLeft = Durations.isPositive(limitToDeadline(expiresAt.remaining()));
+    if (hasExpired && hasTimeLeft && streamEnd == null) {
+      loss = null;
+    }
+  }
+
+  private static void requireMarked(Optional<String> failure) {
     if (failure.isPresent()) {
       throw new UnavailableException(
           "not_marked",

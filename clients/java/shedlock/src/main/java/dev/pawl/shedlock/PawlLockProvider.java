@@ -277,11 +277,7 @@ public final class PawlLockProvider implements ExtensibleLockProvider {
     private void release(Duration keep) {
       leases.remove(lockConfiguration.getName(), run);
       try {
-        if (keep.isZero()) {
-          run.close();
-        } else {
-          run.markDone(keep);
-        }
+        run.closeFor(keep);
       } catch (PawlException error) {
         LOG.log(WARNING, "the task " + lockConfiguration.getName() + " may run twice", error);
       }

@@ -10,6 +10,7 @@ import dev.pawl.client.LockOptions;
 import dev.pawl.client.LostException;
 import dev.pawl.client.MemorySidecar;
 import dev.pawl.client.PawlClient;
+import dev.pawl.testsupport.Conditions;
 import dev.pawl.testsupport.Server;
 import dev.pawl.testsupport.Sidecar;
 import java.nio.file.Files;
@@ -218,6 +219,31 @@ class PawlLockProviderTest extends AbstractExtensibleLockProviderIntegrationTest
     Thread.sleep(5200);
     assertThat(lease.isHeld()).isFalse();
     lock.unlock();
+  }
+
+  /** A release that counted as a loss would close the key for the lock delay instead. */
+  @ParameterizedTest
+  @ValueSource(ints = {0, 8})
+  void aTaskThatEndsInTheMarginIsNotLost(int atLeast, @TempDir Path directory) throws Exception {
+    String spec = "{'backend': {'memory': {}}, 'lease': {'lockDelay': '1m'}}";
+    LockOptions options = LockOptions.defaults().withMargin(Duration.ofSeconds(3));
+
+    try (Sidecar sidecar = Sidecar.start(directory, spec.replace('\'', '"'))) {
+      PawlClient pawl = PawlClient.builder().url(sidecar.url()).build();
+      var provider = new PawlLockProvider(pawl, options);
+      var configuration = lockConfig("k", Duration.ofSeconds(8), Duration.ofSeconds(atLeast));
+      SimpleLock lock = provider.lock(configuration).orElseThrow();
+      Lease lease = provider.lease("k").orElseThrow();
+
+      Conditions.waitUntil("the margin begins", () -> !lease.isHeld());
+      lock.unlock();
+
+      assertThat(lease.isHeld()).isFalse();
+      pawl.lock("shedlock/k", Duration.ofSeconds(1)).close();
+      Optional<SimpleLock> next = provider.lock(lockConfig("k"));
+      next.ifPresent(SimpleLock::unlock);
+      assertThat(next.isEmpty()).as("the next run is skipped").isEqualTo(atLeast > 0);
+    }
   }
 
   @Test
