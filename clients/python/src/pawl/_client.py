@@ -13,7 +13,7 @@ from typing import ParamSpec, Self, TypeVar, Unpack
 
 from . import _reentry
 from ._base import BaseClient, BaseLease, KeySource, OnceResult, refuse_deferred_work, resolve_key
-from ._driver import BlockingDriver, is_called_by_with_statement
+from ._driver import BlockingDriver, is_called_by_with_statement, returns_to_with_statement
 from ._errors import AlreadyDone, Held, Invalid, Lost
 from ._io import BlockingIo, run_blocking
 from ._request import AcquireRequest, Duration, LeaseOptions, build_request, to_seconds
@@ -137,7 +137,7 @@ class Client(BaseClient):
         request = build_request(
             self._policy, key, options, wait=wait, shared=shared, permits=permits
         )
-        return self._acquire(request, cancel)
+        return self._acquire(request, cancel, is_scoped=returns_to_with_statement())
 
     def try_lock(
         self,

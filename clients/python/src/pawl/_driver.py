@@ -71,7 +71,7 @@ class BlockingDriver:
 
     def _handle_unreachable(self) -> None:
         if self.is_scoped:
-            # A signal handler has raised before the first line of `__exit__`.
+            # A signal handler has raised before the first line of `__enter__` or `__exit__`.
             self._release_in_background()
         else:
             # A handler of the log may block.
@@ -126,3 +126,21 @@ def is_called_by_with_statement() -> bool:
     code, offset = frame.f_code.co_code, frame.f_lasti
     current, previous = dis.opname[code[offset]], dis.opname[code[offset - 2]]
     return current == "BEFORE_WITH" or previous == "LOAD_SPECIAL"
+
+
+def returns_to_with_statement() -> bool:
+    """Returns whether the method that calls this function is the `f` of a `with f():`.
+
+    A signal handler can raise before the first line of `__enter__`, which is therefore too late to
+    find that out. As above, the result is false for unknown bytecode.
+    """
+    try:
+        frame = sys._getframe(2)
+    except ValueError:
+        return False
+
+    # Since Python 3.14, the statement copies the result and then loads its methods.
+    for opcode in frame.f_code.co_code[frame.f_lasti + 2 :: 2]:
+        if (name := dis.opname[opcode]) not in ("CACHE", "COPY"):
+            return name in ("BEFORE_WITH", "LOAD_SPECIAL")
+    return False

@@ -324,8 +324,10 @@ def test_an_unreachable_lease_is_reported_and_keeps_its_key(double, caplog):
     with contextlib.ExitStack() as stack:
         stack.enter_context(locks.lock("popped"))
         stack.pop_all()
+    with contextlib.nullcontext(locks.lock("argument")):
+        pass
 
-    for key in ("forgotten", "entered", "popped"):
+    for key in ("forgotten", "entered", "popped", "argument"):
         wait_until(lambda key=key: f"{key} is unreachable" in caplog.text, "a warning", 3)
         assert not locks.try_lock(key)
     assert "released is unreachable" not in caplog.text

@@ -44,26 +44,25 @@ def use_block(locks, key):
         pass
 
 
+def use_decorator(locks, key):
+    locks.locked(key)(lambda: None)()
+
+
 def use_once(locks, key):
     locks.once(key, lambda lease: None, keep=60)
 
 
-@pytest.mark.parametrize("use", [use_block, use_once])
-def test_no_exception_leaves_a_key_locked(use, caplog, monkeypatch):
+@pytest.mark.parametrize("use", [use_block, use_decorator, use_once])
+def test_no_exception_leaves_a_key_locked(use, monkeypatch):
     # An exception can leave a socket to the garbage collector, or strike while that runs.
     monkeypatch.setattr(sys, "unraisablehook", id)
 
     with Sidecar() as sidecar, pawl.Client(sidecar.start().url) as locks:
-        # Nothing tells a lease whose block never began from one that is held on purpose.
-        never_entered = []
-
         for step in itertools.count():
             use(locks, f"warm-up/{step}")
             name = run_interrupted(step, lambda key=f"k{step}": use(locks, key))
             if name is None:
                 break
-            if name == "call __enter__" and use is use_block:
-                never_entered.append(f"k{step}")
 
         def held_keys():
             gc.collect()
@@ -71,12 +70,10 @@ def test_no_exception_leaves_a_key_locked(use, caplog, monkeypatch):
 
         assert step > 100
         with contextlib.suppress(AssertionError):
-            wait_until(lambda: held_keys() == sorted(never_entered), "the keys are free", 3)
-        assert held_keys() == sorted(never_entered)
-        for key in never_entered:
-            assert f"{key} is unreachable" in caplog.text
+            wait_until(lambda: not held_keys(), "the keys are free", 3)
+        assert held_keys() == []
 
-        # Close the streams of those leases before the next test.
+        # Let the releases in the background end, and collect their sockets before the next test.
         sidecar.kill()
         time.sleep(0.2)
         gc.collect()
