@@ -11,13 +11,13 @@ from datetime import date
 from types import TracebackType
 from typing import ParamSpec, Self, TypeVar, Unpack
 
-from . import _reentry
+from . import _callbacks, _reentry
 from ._base import BaseClient, BaseLease, KeySource, OnceResult, refuse_deferred_work, resolve_key
 from ._driver import BlockingDriver, is_called_by_with_statement, returns_to_with_statement
 from ._errors import AlreadyDone, Held, Invalid, Lost
 from ._io import BlockingIo, run_blocking
 from ._request import AcquireRequest, Duration, LeaseOptions, build_request, to_seconds
-from ._sync import Latch, start_soon
+from ._sync import Latch
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -46,17 +46,15 @@ class Lease(BaseLease):
         return self.lost or self._has_ended.wait(to_seconds("timeout", timeout)) or self.lost
 
     def on_lost(self, callback: Callable[[Lost], object]) -> None:
-        """Calls `callback` on a new thread when the lease is lost, or now if it already is.
+        """Calls `callback` on another thread when the lease is lost, or now if it already is.
 
-        It is not called when a valid lease is released.
+        It is not called when a valid lease is released. While 64 callbacks run, the next one waits.
         """
         state = self._state
 
         def start_callback() -> None:
             if lost := state.loss():
-                start_soon(
-                    threading.Thread(target=callback, args=[lost], name="pawl-lost", daemon=True)
-                )
+                _callbacks.submit(functools.partial(callback, lost))
 
         state.subscribe(start_callback)
 

@@ -11,7 +11,7 @@ from ._clock import now, time_until
 from ._errors import Lost, PawlError, Unavailable
 from ._io import CANCEL_INTERVAL, Io
 from ._request import AcquireRequest
-from ._sync import Mutex
+from ._sync import Mutex, call_each
 from ._transport import Ended, Extended, Granted, ReleaseKind, Stream, Transport, poll_timeout
 
 # How long a release waits for its response. Closing the stream releases the lease too.
@@ -278,9 +278,9 @@ class LeaseState:
         if not self._has_ended() or self.is_reentered():
             return
 
-        _call_each(self._listeners)
+        call_each(self._listeners)
         if self._lapse_listeners and not self.is_protected():
-            _call_each(self._lapse_listeners)
+            call_each(self._lapse_listeners)
 
     def _has_ended(self) -> bool:
         return self._loss is not None or self._is_released
@@ -288,16 +288,6 @@ class LeaseState:
     def _error(self, end: Ended) -> Lost:
         message = f"the lock on {', '.join(self.keys)} is lost ({end.reason}): {end.detail}"
         return Lost(message, end.reason, self.keys)
-
-
-def _call_each(listeners: deque[Callable[[], None]]) -> None:
-    """Several threads may get here, but each listener is taken by only one."""
-    while listeners:
-        try:
-            listener = listeners.popleft()
-        except IndexError:
-            return
-        listener()
 
 
 def is_margin_valid(request: AcquireRequest, grant: Granted) -> bool:

@@ -9,8 +9,10 @@ from __future__ import annotations
 
 import _thread
 import contextlib
+import inspect
 import os
 import threading
+from collections import deque
 from collections.abc import Callable, Iterator
 from typing import TypeVar
 
@@ -113,3 +115,23 @@ def start_soon(thread: threading.Thread) -> None:
     `Thread.start` waits until the thread runs, which takes 15 ms if another thread computes.
     """
     _thread.start_new_thread(thread.start, ())
+
+
+def call_each(listeners: deque[Callable[[], T]]) -> None:
+    """Several threads may get here, but each listener is taken by only one."""
+    while listeners:
+        try:
+            listener = listeners.popleft()
+        except IndexError:
+            return
+        listener()
+
+
+def current_scope() -> tuple[int, int | None]:
+    """Returns the process, and with green threads the native thread, that a shared thread serves.
+
+    A fork in C runs no hook that could reset its state. A green thread runs only while the native
+    thread that started it waits, which a worker of gevent's thread pool may never do again.
+    """
+    is_green = not inspect.isbuiltin(threading.get_ident)
+    return os.getpid(), threading.get_native_id() if is_green else None

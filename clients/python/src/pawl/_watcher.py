@@ -10,9 +10,7 @@ includes the GIL: if another thread computes, each system call can cost 5 ms.
 from __future__ import annotations
 
 import functools
-import inspect
 import math
-import os
 import queue
 import selectors
 import threading
@@ -21,7 +19,7 @@ from collections.abc import Callable
 from ._acquire import logger
 from ._clock import now, time_until
 from ._lease import LeaseState
-from ._sync import Busy, Mutex
+from ._sync import Busy, Mutex, current_scope
 
 # The longest time for which the stream of a new lease is not watched.
 SWEEP_INTERVAL = 0.04
@@ -107,13 +105,13 @@ class _Watcher:
     def __init__(self) -> None:
         self.watches: set[Watch] = set()
         self.selector = selectors.DefaultSelector()
-        self._scope = _current_scope()
+        self._scope = current_scope()
         self._is_idle = False
         self._wake_ups: queue.SimpleQueue[None] = queue.SimpleQueue()
 
     @staticmethod
     def current() -> _Watcher:
-        if watcher := _watchers.get(_current_scope()):
+        if watcher := _watchers.get(current_scope()):
             return watcher
 
         # Starting comes first, so that an exception cannot leave a watcher without a thread.
@@ -133,7 +131,7 @@ class _Watcher:
     def _serve(self) -> None:
         # Of several watchers that were started at once, only one goes on. A green thread would
         # also go on in a forked child.
-        while _watchers.setdefault(self._scope, self) is self and self._scope == _current_scope():
+        while _watchers.setdefault(self._scope, self) is self and self._scope == current_scope():
             self._serve_streams(until=self._sweep())
 
     def _sweep(self) -> float:
@@ -183,16 +181,6 @@ def _call(action: Callable[[], None]) -> None:
         action()
     except Exception:
         logger.exception("cannot watch a lease")
-
-
-def _current_scope() -> tuple[int, int | None]:
-    """Returns the process, and with green threads the native thread, that one watcher serves.
-
-    A fork in C runs no hook that could reset the watcher. A green thread runs only while the native
-    thread that started it waits, which a worker of gevent's thread pool may never do again.
-    """
-    is_green = not inspect.isbuiltin(threading.get_ident)
-    return os.getpid(), threading.get_native_id() if is_green else None
 
 
 _watchers: dict[tuple[int, int | None], _Watcher] = {}

@@ -9,6 +9,7 @@ import signal
 import subprocess
 import sys
 import threading
+import time
 from concurrent.futures import Future, ProcessPoolExecutor, ThreadPoolExecutor
 from datetime import date, datetime, timedelta, timezone
 from pathlib import Path
@@ -391,6 +392,29 @@ def test_a_short_lock_starts_no_thread(sidecar, monkeypatch):
         for _ in range(20):
             with locks.lock("k") as lease:
                 lease.on_lost(print)
+
+
+def test_callbacks_that_block_or_raise_share_64_threads(double, monkeypatch):
+    started, errors, may_end = [], [], threading.Event()
+    monkeypatch.setattr(threading, "excepthook", errors.append)
+
+    def callback(lost):
+        started.append(lost)
+        may_end.wait(10)
+        raise lost
+
+    with pytest.raises(pawl.Lost), pawl.Client(double).lock("k") as lease:
+        double.lose("k")
+    for _ in range(200):
+        lease.on_lost(callback)
+
+    wait_until(lambda: len(started) >= 64, "64 callbacks run")
+    time.sleep(0.1)
+    running = len(started)
+    may_end.set()
+
+    wait_until(lambda: len(errors) == 200, "all callbacks have run")
+    assert running == 64
 
 
 def test_reset_forgets_everything(double):
