@@ -115,6 +115,27 @@ def check_sees_an_end_that_has_not_been_read(scene, case):
         check.error("Lost")
 
 
+@scenario(cases=["lost", "disconnect"])
+def the_signal_of_a_new_lease_is_at_most_50_ms_late(scene, case):
+    """A busy machine can delay any one signal, so three in a row have to be in time."""
+    sidecar = scene.scripted()
+    probe = scene.probe(sidecar)
+    delays = []
+
+    while len(delays) < 3 or max(delays[-3:]) > 0.05:
+        require(len(delays) < 100, f"the signals were late by these seconds: {delays}")
+        lease = probe.start("lock", "k")
+        stream = sidecar.grant()
+        lease.result()
+
+        watch = Stopwatch()
+        if case == "lost":
+            stream.send("lost", {"reason": "not_owner", "detail": "scripted"})
+        else:
+            stream.disconnect()
+        delays.append(watch.until(lease.event("lost")))
+
+
 @scenario(seconds=4, cases=["lock", "once", "lead"])
 def a_loss_is_final_and_the_stream_stays_open_until_the_work_ends(scene, op):
     sidecar = scene.scripted()

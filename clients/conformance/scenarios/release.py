@@ -136,10 +136,12 @@ def other_work_is_told_to_stop_before_the_key_is_free(scene):
 
     run.then("finish", error="boom")
     sidecar.expect("DELETE")
-    require_equal(run.then("check").error("Lost")["reason"], "released", "the reason")
     if "releaseSignal" in scene.features:
         # Without a response, the release goes on for 2 s.
         run.event("released", timeout=1)
+
+    # This comes last, because a check may itself fire the signal.
+    require_equal(run.then("check").error("Lost")["reason"], "released", "the reason")
 
 
 @scenario(double=True)

@@ -30,8 +30,13 @@ class Call:
             protocol.write_loss(self.command, lost)
             await asyncio.sleep(self.command.get("callbackMs", 0) / 1000)
 
+    async def report_release(self, lease):
+        await lease.wait_lost()
+        protocol.write_if_released(self.command, lease)
+
     async def work(self, lease):
         self.lease = lease
+        self.watcher = asyncio.create_task(self.report_release(lease))
         protocol.write(self.command, event="started", **protocol.describe_lease(lease))
 
         try:

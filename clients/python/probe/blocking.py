@@ -30,7 +30,12 @@ class Call:
         protocol.write_loss(self.command, lost)
         time.sleep(self.command.get("callbackMs", 0) / 1000)
 
+    def report_release(self, lease):
+        lease.wait_lost()
+        protocol.write_if_released(self.command, lease)
+
     def work(self, lease):
+        threading.Thread(target=self.report_release, args=[lease], daemon=True).start()
         protocol.write(self.command, event="started", **self.adopt(lease))
         if error := self.finishes.get():
             raise protocol.WorkError(error)

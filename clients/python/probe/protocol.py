@@ -57,6 +57,11 @@ def write_loss(command, lost):
     write(command, event="lost", reason=lost.reason, atMs=time.time() * 1000)
 
 
+def write_if_released(command, lease):
+    if loss_of(lease).reason == "released":
+        write(command, event="released")
+
+
 def describe_lease(lease):
     return {
         "token": lease.token,

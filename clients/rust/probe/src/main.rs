@@ -71,7 +71,9 @@ impl Probe {
         };
         write(call.id, reply);
 
-        if !matches!(call.op(), "lock" | "tryLock") {
+        if let ("finish", Ok(target)) = (call.op(), self.target(&call)) {
+            target.report_release().await;
+        } else if !matches!(call.op(), "lock" | "tryLock") {
             // A cancelled `once` or `lead` ends its lease only if no clone is left.
             call.lease.lock().take_if(|_| call.cancel.is_cancelled());
         } else if let Ok(lease) = call.lease() {
@@ -199,6 +201,16 @@ impl Call {
             () = self.report_loss(&lease) => self.finish.notified().await,
         }
         self.work_error.lock().take().map_or(Ok(()), Err)
+    }
+
+    /// Waits for the signal like a task that the work has left behind.
+    async fn report_release(&self) {
+        let Ok(lease) = self.lease() else {
+            return;
+        };
+        if lease.lost().await.reason == "released" {
+            write(self.id, json!({"event": "released"}));
+        }
     }
 
     async fn report_loss(&self, lease: &Lease) {
