@@ -6,8 +6,9 @@
 //!
 //! * It replaces a URL that contains a password with a placeholder. An inner run that finds
 //!   this value shares the outer run's sidecar, if both have the same policy.
-//! * Unless it has `--set`, it sets `PAWL_URL` for client libraries. An inner run recognizes that
-//!   value, and does not take it for the user's choice.
+//! * It sets `PAWL_URL` for client libraries, unless it has `--set`, or their variables are meant
+//!   for another sidecar. An inner run recognizes that value, and does not take it for the user's
+//!   choice.
 
 use std::process::Command;
 
@@ -20,6 +21,8 @@ use crate::error::CliError;
 pub(crate) const BACKEND_VARIABLE: &str = "PAWL_BACKEND";
 const SET_VARIABLE: &str = "PAWL_SET";
 const URL_VARIABLE: &str = "PAWL_URL";
+/// The variables that show that client libraries are meant to use a running sidecar.
+const RUNNING_SIDECAR_VARIABLES: [&str; 2] = ["PAWL_POLICY", "PAWL_TOKEN_FILE"];
 /// The variable with an [`OuterSidecar`], as JSON.
 const OUTER_VARIABLE: &str = "PAWL_OUTER_SIDECAR";
 
@@ -46,6 +49,8 @@ pub(super) struct OuterSidecar {
     pub(super) location: String,
     /// The assignments of `PAWL_SET` and `--set` that define its policy.
     pub(super) policy_fields: Vec<String>,
+    /// Whether the URL of its backend contains a password.
+    pub(super) has_password: bool,
 }
 
 impl OuterSidecar {
@@ -63,25 +68,20 @@ impl OuterSidecar {
         let json = serde_json::to_string(self).expect("strings can be serialized");
         command.env(OUTER_VARIABLE, json);
 
-        if variable(BACKEND_VARIABLE).is_some_and(|url| may_have_password(&url)) {
+        if self.has_password {
             command.env(BACKEND_VARIABLE, self.placeholder());
         }
-        if options.policy_fields.is_empty() {
+
+        let expects_other_sidecar = RUNNING_SIDECAR_VARIABLES
+            .into_iter()
+            .any(|name| variable(name).is_some());
+        if options.policy_fields.is_empty() && !expects_other_sidecar {
             command.env(URL_VARIABLE, &self.url);
         } else {
             // The user has not set it, so it can only be that of a run further out.
             command.env_remove(URL_VARIABLE);
         }
     }
-}
-
-/// Returns whether a URL has a password parameter, or a login other than a user of Postgres.
-fn may_have_password(url: &str) -> bool {
-    let is_user = |start: &str| start.starts_with("postgres") && start.matches(':').count() == 1;
-    let has_login = url
-        .rsplit_once('@')
-        .is_some_and(|(start, _)| !is_user(start));
-    has_login || url.contains("password=")
 }
 
 impl SidecarOptions {
@@ -171,21 +171,4 @@ fn local_url() -> String {
         .map(|path| format!("unix:{path}"))
         .or(variable("PAWL_LISTEN").map(|address| format!("http://{address}")))
         .unwrap_or_else(|| DEFAULT_URL.into())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_user_of_postgres_is_no_password() {
-        assert!(!may_have_password("postgres://app@db:5432/app"));
-        for url in [
-            "postgres://app:x@db/app",
-            "postgres://app@db/app?password=x",
-            "redis://x@db",
-        ] {
-            assert!(may_have_password(url), "{url}");
-        }
-    }
 }

@@ -55,6 +55,10 @@ fn a_script_locks_where_it_would_without_the_outer_run() {
             &with_variable,
             "PAWL_SET=keys.prefix=shop pawl run -n in-shop true",
         ),
+        (
+            &with_variable.replace("//", "//default:@"),
+            "PAWL_SET=keys.prefix=shop pawl run -n in-shop true",
+        ),
         (&with_password, "pawl run -n on-protected true"),
         (
             &with_password,
@@ -114,6 +118,14 @@ fn client_libraries_get_the_private_sidecar_only_if_it_is_the_one_in_the_variabl
             false,
         ),
         (format!("pawl run --backend {url}"), false),
+        (
+            format!("PAWL_POLICY=payments PAWL_BACKEND={url} pawl run"),
+            false,
+        ),
+        (
+            format!("PAWL_TOKEN_FILE=token PAWL_BACKEND={url} pawl run"),
+            false,
+        ),
     ] {
         let mut run = fixture.shell(&format!("{outer_run} k printenv PAWL_URL"));
         run.assert_exit(i32::from(!has_url));
