@@ -67,6 +67,7 @@ fn random_slot_config() -> SlotConfig {
             factor: 2,
             is_jittered: true,
         },
+        min_poll_interval: None,
         max_poll_interval: None,
         poll_interval: millis(350),
         call_timeout: millis(500),

@@ -22,6 +22,9 @@ pub struct BackendProfile {
     /// How often a waiting slot repeats its acquire, before jitter. Backend events normally wake a
     /// waiter sooner, so this matters only if an event was lost.
     pub poll_interval: Duration,
+    /// The interval at which the first waiter starts to poll while the backend delivers no hints.
+    /// `None` if requests are too expensive to poll more often than `poll_interval`.
+    pub min_poll_interval: Option<Duration>,
     /// The limit up to which the poll interval grows for long waits with a long ttl, if it does.
     pub max_poll_interval: Option<Duration>,
     /// How the holds of a dead sidecar expire.
@@ -75,6 +78,7 @@ impl BackendProfile {
         has_queue: true,
         min_ttl: Ttl::MIN,
         poll_interval: DEFAULT_POLL_INTERVAL,
+        min_poll_interval: Some(Duration::from_millis(4)),
         max_poll_interval: None,
         expiry: ExpiryMode::Ttl,
         supports_retention: true,
@@ -141,6 +145,8 @@ impl BackendProfile {
         name: "kubernetes",
         min_ttl: Ttl::nearest(Duration::from_secs(5)),
         poll_interval: Duration::from_secs(5),
+        // Polls would use up the rate limit that they share with new attempts.
+        min_poll_interval: None,
         expiry: ExpiryMode::Observed,
         supports_retention: false,
         // Each call in flight needs a connection of its own.

@@ -165,6 +165,7 @@ mod view;
 ///         factor: 2,
 ///         is_jittered: true,
 ///     },
+///     min_poll_interval: None,
 ///     max_poll_interval: None,
 ///     poll_interval: Duration::from_secs(1),
 ///     call_timeout: Duration::from_secs(2),

@@ -158,6 +158,8 @@ fn slot_config(
             factor: acquire.retry.factor,
             is_jittered: acquire.retry.jitter == pawl_crds::RetryJitter::Full,
         },
+        // The engine sets this while the backend delivers no hints.
+        min_poll_interval: None,
         max_poll_interval: profile.max_poll_interval,
         poll_interval: profile.poll_interval,
         // A third of the ttl leaves time for two more renewal attempts before the lease expires.
@@ -230,6 +232,7 @@ mod tests {
                     factor: 3,
                     is_jittered: false,
                 },
+                min_poll_interval: None,
                 max_poll_interval: None,
                 poll_interval: BackendProfile::MEMORY.poll_interval,
                 call_timeout: Duration::from_millis(100),

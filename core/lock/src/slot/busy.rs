@@ -29,6 +29,14 @@ impl Slot {
         attempt.may_idle = false;
         attempt.failures = attempt.failures.saturating_add(1);
 
+        let previous = self
+            .last_busy
+            .as_ref()
+            .map(|(last, _)| (last.ahead, last.reason));
+        if previous != Some((busy.ahead, busy.reason)) {
+            attempt.queue_moved_at = now;
+        }
+
         let round_trip = now.saturating_since(attempt.last_call_at);
         let retry_at = now.saturating_add(self.retry_delay(now, &attempt, &busy));
         let may_be_idle = busy.holder.as_ref().is_some_and(|hold| hold.may_be_idle);
@@ -95,7 +103,7 @@ impl Slot {
             return self.jitter.backoff_delay(backoff, attempt.failures);
         }
 
-        let delay = self.poll_delay(now, attempt);
+        let delay = self.poll_delay(now, attempt, busy);
         // The backend's hint can shorten the delay, but not to less than the initial backoff.
         busy.retry_in
             .map_or(delay, |hint| delay.min(hint.max(retry.initial)))

@@ -84,6 +84,7 @@ impl Slot {
                 && self.may_retain
                 && self.was_used_recently(now),
             queue_entry_ttl: self.queue_entry_ttl(first.ttl),
+            queue_moved_at: now,
             last_call_at: now,
             sequence: 0,
             first_call_at: now,

@@ -39,6 +39,9 @@ pub struct SlotConfig {
     pub idle_limit: Option<Duration>,
     /// The backoff between failed attempts.
     pub retry: Backoff,
+    /// If set, no hints arrive, and waiters poll by their position in the queue. The first one
+    /// starts at this interval, and backs off to `poll_interval`.
+    pub min_poll_interval: Option<Duration>,
     /// The limit up to which `poll_interval` grows with the ttl and the time waited, if it does.
     pub max_poll_interval: Option<Duration>,
     /// How often a waiting attempt repeats its acquire if no [`SlotEvent::MayBeFree`] arrives.

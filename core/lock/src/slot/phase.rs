@@ -94,6 +94,8 @@ pub(super) struct AttemptState {
     pub(super) may_idle: bool,
     /// How long the queue entry lasts after each call.
     pub(super) queue_entry_ttl: Duration,
+    /// When the attempt began, or last saw a change of its position or of why the key is busy.
+    pub(super) queue_moved_at: Instant,
     /// When the attempt's last acquire or renewal started.
     pub(super) last_call_at: Instant,
     /// The sequence number of the last acquire, counted from 0.

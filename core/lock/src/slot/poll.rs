@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use super::{Slot, phase::AttemptState};
 use crate::{
+    backend::{BusyInfo, BusyReason},
     lease::QueueOrder,
     time::{Instant, Ttl},
 };
@@ -28,7 +29,12 @@ impl Slot {
     }
 
     /// Returns the delay until the next acquire of an attempt that has just found the key busy.
-    pub(super) fn poll_delay(&mut self, now: Instant, attempt: &AttemptState) -> Duration {
+    pub(super) fn poll_delay(
+        &mut self,
+        now: Instant,
+        attempt: &AttemptState,
+        busy: &BusyInfo,
+    ) -> Duration {
         let shortest = self.config.poll_interval;
         let waited = now.saturating_since(attempt.arrived_at);
         let remaining = self
@@ -51,7 +57,40 @@ impl Slot {
                 .jitter
                 .backoff_delay(self.config.retry, attempt.failures)
                 .min(interval),
-            QueueOrder::Any | QueueOrder::Fifo => self.jitter.poll_delay(interval),
+            QueueOrder::Any => self.jitter.poll_delay(interval),
+            QueueOrder::Fifo => {
+                let by_position = self.interval_by_position(now, attempt, busy);
+                self.jitter
+                    .poll_delay(by_position.unwrap_or(interval).min(interval))
+            }
         }
+    }
+
+    /// Returns the poll interval of a waiter that no hint would wake, if this is one.
+    ///
+    /// A free key is reserved for the first waiter, so the whole queue waits for that one's next
+    /// poll. A waiter therefore polls sooner the closer it is to the front, and backs off while the
+    /// queue stands still. The backoff must not grow with the position: each late waiter would then
+    /// make those behind it later still.
+    fn interval_by_position(
+        &self,
+        now: Instant,
+        attempt: &AttemptState,
+        busy: &BusyInfo,
+    ) -> Option<Duration> {
+        // For the other reasons, the backend knows when the key opens.
+        let may_open_early = matches!(busy.reason, BusyReason::Held | BusyReason::Reserved);
+        let shortest = self.config.min_poll_interval.filter(|_| may_open_early)?;
+
+        let position = busy.ahead.unwrap_or(0).saturating_add(1);
+        let backoff = now.saturating_since(attempt.queue_moved_at) / MIN_POLLS_PER_WAIT;
+        // A server that responds slowly gets fewer polls.
+        let round_trip = now.saturating_since(attempt.last_call_at);
+        Some(
+            shortest
+                .saturating_mul(position)
+                .max(backoff)
+                .max(round_trip),
+        )
     }
 }

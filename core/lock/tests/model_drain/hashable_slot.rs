@@ -37,6 +37,7 @@ impl HashableSlot {
                 factor: 2,
                 is_jittered: false,
             },
+            min_poll_interval: None,
             max_poll_interval: None,
             poll_interval: Duration::from_secs(1),
             call_timeout: Duration::from_secs(1),

@@ -248,6 +248,7 @@ pub(crate) fn slot_config(lock_delay: Duration) -> SlotConfig {
             factor: 2,
             is_jittered: true,
         },
+        min_poll_interval: None,
         max_poll_interval: None,
         poll_interval: Duration::from_secs(1),
         call_timeout: Duration::from_secs(2),

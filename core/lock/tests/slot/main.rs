@@ -9,6 +9,7 @@
 mod harness;
 mod holds;
 mod leases;
+mod polls;
 mod queue;
 mod refusals;
 mod revocations;

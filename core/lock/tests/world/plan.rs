@@ -281,6 +281,7 @@ pub(crate) fn slot_config(
             factor: 2,
             is_jittered: true,
         },
+        min_poll_interval: None,
         max_poll_interval: None,
         poll_interval: Duration::from_millis(poll_ms),
         call_timeout: Duration::from_millis(300),

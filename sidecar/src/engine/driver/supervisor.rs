@@ -187,7 +187,7 @@ async fn check_health(engine: &Engine, backend: &PolicyBackend) -> bool {
         engine.mark_status_stale();
     }
 
-    // Retaining idle holds works only with hints, so reconfigure the slots when hints start or stop
+    // Retention and polling depend on hints, so reconfigure the slots when hints start or stop
     // working.
     if delivered_hints != backend.health.borrow().delivers_hints() {
         let mut state = engine.state();

@@ -167,17 +167,21 @@ impl PolicyBackend {
     }
 
     /// Returns the configuration for the backend's slots. Retention is disabled if other sidecars
-    /// have no way to request an idle hold.
+    /// have no way to request an idle hold, and waiters poll sooner if no hint would wake them.
     pub(crate) fn slot_config(&self) -> Arc<SlotConfig> {
         let settings = self.settings.borrow();
-        if self.health.borrow().delivers_hints() && self.opened.profile.supports_retention {
+        let profile = &self.opened.profile;
+        let delivers_hints = self.health.borrow().delivers_hints();
+        if delivers_hints && profile.supports_retention {
             return Arc::clone(&settings.slot_config);
         }
 
-        Arc::new(SlotConfig {
-            retain: Duration::ZERO,
-            ..SlotConfig::clone(&settings.slot_config)
-        })
+        let mut config = SlotConfig::clone(&settings.slot_config);
+        config.retain = Duration::ZERO;
+        if !delivers_hints {
+            config.min_poll_interval = profile.min_poll_interval;
+        }
+        Arc::new(config)
     }
 
     /// Wraps the error of a backend call, adding a retry delay for the caller. A call that only the

@@ -1,0 +1,72 @@
+//! When a waiter repeats its acquire.
+
+use std::{sync::Arc, time::Duration};
+
+use pawl_lock::{
+    backend::{AcquireResponse, BackendProfile, BusyInfo, BusyReason},
+    lease::{LockMode, QueueOrder, RenewMode},
+    slot::{CallResponse, SlotConfig, SlotEvent},
+};
+
+use crate::harness::{SlotHarness, slot_config};
+
+/// Returns a slot that gets no hints from its backend, and has just sent a waiter's first acquire.
+fn start_waiting(profile: BackendProfile) -> SlotHarness {
+    let mut harness = SlotHarness::new(QueueOrder::Fifo);
+    harness.handle(SlotEvent::Reconfigure(Arc::new(SlotConfig {
+        min_poll_interval: profile.min_poll_interval,
+        ..slot_config(Duration::ZERO)
+    })));
+    harness.acquire(LockMode::Exclusive, 600_000, RenewMode::Auto);
+    harness
+}
+
+fn behind(waiters: u32) -> BusyInfo {
+    BusyInfo {
+        ahead: Some(waiters),
+        ..BusyInfo::new(BusyReason::Held)
+    }
+}
+
+/// Responds to the pending acquire, advances to the next one, and returns the delay between them.
+fn next_poll_ms(harness: &mut SlotHarness, busy: BusyInfo) -> u128 {
+    let (call_id, _) = harness.take_call();
+    harness.respond(
+        call_id,
+        CallResponse::Acquire(Ok(AcquireResponse::Busy(busy))),
+    );
+
+    let responded_at = harness.now;
+    harness.now = harness.slot.next_wake().unwrap();
+    harness.handle(SlotEvent::Tick);
+    harness.now.saturating_since(responded_at).as_millis()
+}
+
+#[test]
+fn without_hints_a_waiter_polls_by_position_and_backs_off() {
+    for profile in [BackendProfile::POSTGRES, BackendProfile::REDIS] {
+        let mut harness = start_waiting(profile);
+        assert!((30..=40).contains(&next_poll_ms(&mut harness, behind(9))));
+
+        for _ in 0..40 {
+            next_poll_ms(&mut harness, behind(1));
+        }
+        assert!((750..=1_000).contains(&next_poll_ms(&mut harness, behind(1))));
+
+        assert!((3..=4).contains(&next_poll_ms(&mut harness, behind(0))));
+    }
+}
+
+#[test]
+fn a_slow_server_gets_fewer_polls() {
+    let mut harness = start_waiting(BackendProfile::POSTGRES);
+    harness.advance_ms(200);
+    assert!(next_poll_ms(&mut harness, behind(0)) >= 150);
+}
+
+#[test]
+fn backends_with_expensive_requests_do_not_poll_by_position() {
+    for profile in [BackendProfile::BUCKET, BackendProfile::KUBERNETES] {
+        assert!(next_poll_ms(&mut start_waiting(profile), behind(0)) >= 750);
+    }
+}
