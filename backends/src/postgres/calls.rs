@@ -145,9 +145,9 @@ pub(super) struct HoldResponse {
     previous_token: Option<u64>,
     /// The heartbeat that the hold is attached to after a renewal.
     pub(super) heartbeat: Option<HeartbeatRowId>,
-    /// The oldest waiter that the hold blocks, as `(is_shared, age_ms)`.
+    /// The oldest waiter that the hold blocks.
     #[serde(rename = "wanted")]
-    oldest_waiter: Option<(bool, u64)>,
+    oldest_waiter: Option<EncodedWaiter>,
     /// The name of the [`BusyReason`], if the key is busy.
     reason: Option<String>,
     holder: Option<EncodedHolder>,
@@ -178,6 +178,20 @@ pub(super) enum RejectReason {
 #[derive(Deserialize)]
 struct EncodedHolder(String, bool, u64, u64, u64, bool, String);
 
+/// A waiter as the SQL function `wanted` encodes it: `(is_shared, age_ms)`.
+#[derive(Clone, Copy, Deserialize)]
+pub(super) struct EncodedWaiter(bool, u64);
+
+impl EncodedWaiter {
+    pub(super) const fn decode(self) -> RemoteWaiter {
+        let Self(is_shared, age_ms) = self;
+        RemoteWaiter {
+            mode: lock_mode(is_shared),
+            age: Duration::from_millis(age_ms),
+        }
+    }
+}
+
 impl HoldResponse {
     pub(super) fn token(&self) -> Result<Option<BackendToken>, PostgresError> {
         let token = self.token.map(BackendToken::try_new).transpose();
@@ -185,10 +199,7 @@ impl HoldResponse {
     }
 
     pub(super) fn remote_waiter(&self) -> Option<RemoteWaiter> {
-        self.oldest_waiter.map(|(is_shared, age_ms)| RemoteWaiter {
-            mode: lock_mode(is_shared),
-            age: Duration::from_millis(age_ms),
-        })
+        self.oldest_waiter.map(EncodedWaiter::decode)
     }
 
     fn into_acquire_response(self, session: u64) -> Result<AcquireResponse, PostgresError> {

@@ -10,7 +10,7 @@
 //! nor a new epoch causes the loss of a hold that the server still has.
 
 use std::{
-    collections::{BTreeSet, HashMap, HashSet},
+    collections::{BTreeSet, HashMap},
     sync::Arc,
 };
 
@@ -26,7 +26,7 @@ use tokio::time::sleep;
 use tokio_postgres::types::Type;
 
 use super::{
-    calls::{HoldResponse, RejectReason, SqlCall},
+    calls::{EncodedWaiter, HoldResponse, RejectReason, SqlCall},
     connection::SqlParam,
     dialer::SessionManager,
     errors::PostgresError,
@@ -42,9 +42,9 @@ const MAX_BATCH_SIZE: usize = 100;
 /// [`BackendContext::lock_timeout`](super::context::BackendContext::lock_timeout).
 const MAX_LOCKED_ROW_TRIES: u32 = 8;
 
-/// The heartbeat that was extended or started, and the ids of its holds that another sidecar is
-/// waiting for. The set is `None` if there were too many to list.
-type BeatResponse = Arc<(HeartbeatRowId, Option<HashSet<String>>)>;
+/// The heartbeat that was extended or started, and the oldest waiter of each of its holds that has
+/// one, by the hold's id. The map is `None` if there were too many to list.
+type BeatResponse = Arc<(HeartbeatRowId, Option<HashMap<String, EncodedWaiter>>)>;
 
 /// The current heartbeat for each ttl, and when it expires without another beat.
 type HeartbeatsByTtl = Mutex<HashMap<Ttl, (HeartbeatRowId, Instant)>>;
@@ -89,23 +89,24 @@ impl RenewalClient {
         let send =
             move |ttls: Vec<_>| async move { send_beats(&manager, &heartbeats, &ttls).await };
         let beat = self.beats.submit(request.ttl, send).await;
-        let (heartbeat, contended_holds) = &*beat.ok_or_else(BackendError::timeout)??;
+        let (heartbeat, waiters) = &*beat.ok_or_else(BackendError::timeout)??;
 
-        let may_have_waiter = contended_holds
+        let waiter = waiters
             .as_ref()
-            .is_none_or(|holds| !holds.is_empty() && holds.contains(&request.hold.to_string()));
+            .filter(|waiters| !waiters.is_empty())
+            .and_then(|waiters| waiters.get(&request.hold.to_string()).copied());
         let is_extended =
             context
                 .own_holds
                 .try_extend_by_heartbeat(*heartbeat, request, context.now());
         let heartbeat_response = is_extended.then_some(RenewResponse::Extended {
             token: None,
-            remote_waiter: None,
+            remote_waiter: waiter.map(EncodedWaiter::decode),
             valid_for: None,
         });
 
         match heartbeat_response {
-            Some(extended) if !may_have_waiter => Ok(extended),
+            Some(extended) if waiters.is_some() => Ok(extended),
             // Renew the row, which attaches the hold to the heartbeat and reports its waiter. If
             // that fails, for example because the row is locked, a successful beat is enough.
             _ => Box::pin(self.renew_row(request, Some(*heartbeat)))

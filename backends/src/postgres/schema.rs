@@ -15,10 +15,11 @@ const SCHEMA_VERSION: i32 = 1;
 
 /// The SQL files, in the order in which they must run. They refer to the schema as `"pawl"`, which
 /// is replaced with the configured name.
-const SQL_FILES: [&str; 5] = [
+const SQL_FILES: [&str; 6] = [
     include_str!("schema/tables.sql"),
     include_str!("schema/epochs.sql"),
     include_str!("schema/helpers.sql"),
+    include_str!("schema/queue.sql"),
     include_str!("schema/calls.sql"),
     include_str!("schema/upkeep.sql"),
 ];
@@ -170,7 +171,9 @@ mod tests {
     #[test]
     fn the_docs_list_the_sql_files() {
         let docs = include_str!("../../../docs/backends/postgres.md");
-        assert!(docs.contains("cat tables.sql epochs.sql helpers.sql calls.sql upkeep.sql | psql"));
+        assert!(docs.contains(
+            "cat tables.sql epochs.sql helpers.sql queue.sql calls.sql upkeep.sql | psql"
+        ));
     }
 
     /// Existing databases keep the functions that they were installed with. After the first
@@ -184,7 +187,7 @@ mod tests {
             (SCHEMA_VERSION, &*digest),
             (
                 1,
-                "e7480a54d5fce1a2f272a7a4eb7c061b9ace0a9566996b8d5759867c4d1be099"
+                "afa4f3278efaa2bf86426067a710d3c1ff8f622bd26542aacab2c4221fc88565"
             ),
             "the SQL has changed. Before the first release, just update the digest. After it, also \
              raise SCHEMA_VERSION and the versions in the SQL, and decide how to migrate existing schemas."

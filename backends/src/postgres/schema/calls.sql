@@ -103,6 +103,7 @@ DECLARE
   v_has_sharers boolean := false;
   v_has_waiters boolean := false;
   v_has_expired boolean;
+  v_ahead bigint := 0;
 BEGIN
   IF v_lock.key <> p_key OR v_lock.scope <> p_scope THEN
     RETURN '{"error":"collision"}';
@@ -139,11 +140,11 @@ BEGIN
   END IF;
 
   IF v_lock.has_others THEN
-    -- Expired queue entries may be deleted concurrently.
     SELECT min(w.since) FILTER (WHERE w.hold = p_hold AND w.keep_until > v_now),
            coalesce(bool_or(w.hold <> p_hold AND w.keep_until > v_now), false), bool_or(w.keep_until <= v_now),
            EXISTS (SELECT FROM "pawl".sharers s WHERE s.lock_id = v_lock.id)
-    INTO v_kept, v_has_waiters, v_has_expired, v_has_sharers FROM "pawl".waiters w WHERE w.lock_id = v_lock.id;
+    INTO v_kept, v_has_waiters, v_has_expired, v_has_sharers
+    FROM "pawl".waiters w WHERE w.lock_id = v_lock.id AND w.hold IS NOT NULL;
   END IF;
 
   IF v_has_sharers AND v_token IS NULL THEN
@@ -185,18 +186,17 @@ BEGIN
   -- delay makes the reported age too low.
   v_since := least(v_kept, v_since);
   IF v_has_expired THEN
-    DELETE FROM "pawl".waiters w WHERE w.lock_id = v_lock.id AND w.keep_until <= v_now;
+    PERFORM "pawl".dequeue(v_lock.id, NULL, v_now);
   END IF;
-  IF v_has_waiters AND v_until IS NULL AND (p_fifo OR p_shared) THEN
-    v_reason := 'reserved';
-    SELECT min(w.keep_until) INTO v_until FROM "pawl".waiters w
-    WHERE w.lock_id = v_lock.id AND w.hold <> p_hold AND NOT (w.is_shared AND p_shared) AND (w.since, w.hold) < (v_since, p_hold);
+  IF v_has_waiters THEN
+    SELECT a.total, coalesce(v_reason, 'reserved'), coalesce(v_until, a.reserved_until) INTO v_ahead, v_reason, v_until
+    FROM "pawl".entries_ahead(v_lock.id, p_hold, p_shared, p_fifo, v_since, v_now) a;
   END IF;
 
   -- v_until is now the time at which the attempt stops being blocked, or null if it can be granted.
   -- Remove its queue entry if it is granted or no longer waits.
   IF v_kept IS NOT NULL AND (v_until IS NULL OR p_age_ms IS NULL) THEN
-    DELETE FROM "pawl".waiters w WHERE w.lock_id = v_lock.id AND w.hold = p_hold;
+    PERFORM "pawl".dequeue(v_lock.id, p_hold, v_now);
   END IF;
   IF v_until IS NULL THEN
     v_token := "pawl".next_token(v_lock.token, v_lock.epoch, v_epoch.number, v_now_us);
@@ -221,11 +221,7 @@ BEGIN
 
   -- The key is busy. Create or refresh the queue entry if the attempt waits.
   IF p_age_ms IS NOT NULL THEN
-    UPDATE "pawl".locks l SET has_others = true WHERE l.id = v_lock.id AND NOT l.has_others;
-    INSERT INTO "pawl".waiters (lock_id, hold, is_shared, channel, since, keep_until)
-    VALUES (v_lock.id, p_hold, p_shared, p_channel, v_since, v_now + p_keep_ms * c_ms)
-    ON CONFLICT (lock_id, hold) DO UPDATE
-    SET is_shared = excluded.is_shared, channel = excluded.channel, since = excluded.since, keep_until = excluded.keep_until;
+    PERFORM "pawl".enqueue(v_lock, p_hold, p_shared, p_channel, v_since, v_now + p_keep_ms * c_ms);
     IF v_kept IS NULL AND v_holder.hold IS NOT NULL THEN
       PERFORM "pawl".notify_holders(v_lock, p_shared, p_age_ms, p_channel, v_now);
     END IF;
@@ -238,9 +234,7 @@ BEGIN
     'holder', "pawl".holder(v_holder.owner, v_holder.hold IS DISTINCT FROM v_lock.hold, v_holder.token, v_now - v_holder.since,
                             v_holder.expires_at - v_now, coalesce(v_holder.hold = v_lock.hold AND v_lock.may_idle, false),
                             v_holder_reason),
-    'ahead', (SELECT count(*) FROM "pawl".waiters w
-              WHERE w.lock_id = v_lock.id AND w.hold <> p_hold AND (w.since, w.hold) < (v_since, p_hold)),
-    'retry_ms', "pawl".milliseconds(v_until - v_now), 'now_us', v_now_us)::text;
+    'ahead', v_ahead, 'retry_ms', "pawl".milliseconds(v_until - v_now), 'now_us', v_now_us)::text;
 END
 $$;
 
@@ -448,7 +442,7 @@ BEGIN
   INSERT INTO "pawl".abandoned (hold, keep_until) VALUES (p_hold, v_keep_until)
   ON CONFLICT (hold) DO UPDATE SET keep_until = excluded.keep_until;
 
-  DELETE FROM "pawl".waiters w WHERE w.lock_id = v_lock.id AND w.hold = p_hold;
+  PERFORM "pawl".dequeue(v_lock.id, p_hold, v_now);
   PERFORM "pawl".release_hold(v_lock.id, p_hold, NULL);
   PERFORM "pawl".wake(v_lock.id, v_now);
   RETURN 'null';
@@ -458,14 +452,14 @@ $$;
 -- Extends the heartbeat p_id, and with it all of its holds. If that heartbeat has expired, is
 -- stopped, or has a locked row, this starts the new heartbeat p_next instead, which has no holds.
 --
--- Returns [the id of the live heartbeat, the ids of its holds that have waiters]. The list is null
+-- Returns [the id of the live heartbeat, the result of wanted_holds]. The latter is null
 -- if it would not fit into the server's send buffer. The server would otherwise start sending it
 -- before the commit, and could block on a stopped sidecar with the row still locked.
 CREATE OR REPLACE FUNCTION "pawl".beat(p_id bigint, p_next bigint, p_ttl_ms bigint) RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
   v_epoch CONSTANT "pawl".epochs := "pawl".enter_epoch(p_ttl_ms);
-  v_wanted text[];
+  v_wanted json;
   v_until CONSTANT timestamptz := clock_timestamp() + p_ttl_ms * interval '1 millisecond';
 BEGIN
   UPDATE "pawl".heartbeats p SET expires_at = greatest(p.expires_at, v_until)
@@ -473,17 +467,11 @@ BEGIN
     AND NOT p.is_stopped AND p.epoch = v_epoch.number AND p.expires_at > clock_timestamp();
   IF NOT FOUND THEN
     INSERT INTO "pawl".heartbeats (id, epoch, expires_at) VALUES (p_next, v_epoch.number, v_until) ON CONFLICT (id) DO NOTHING;
-    RETURN json_build_array(p_next, '[]'::json)::text;
+    RETURN json_build_array(p_next, '{}'::json)::text;
   END IF;
 
-  -- Use one subquery for each key that has waiters, because the planner might otherwise scan all
-  -- keys.
-  v_wanted := array_remove(ARRAY(
-    SELECT (SELECT replace(l.hold::text, '-', '') FROM "pawl".locks l WHERE l.id = w.lock_id AND l.heartbeat = p_id)
-    FROM "pawl".waiters w GROUP BY w.lock_id
-  ), NULL);
-
-  RETURN json_build_array(p_id, CASE WHEN cardinality(v_wanted) <= 200 THEN v_wanted END)::text;
+  v_wanted := "pawl".wanted_holds(p_id, clock_timestamp());
+  RETURN json_build_array(p_id, CASE WHEN length(v_wanted::text) <= 7800 THEN v_wanted END)::text;
 END
 $$;
 
@@ -537,6 +525,12 @@ BEGIN
     IF NOT FOUND THEN
       v_responses := v_responses || '{"error":"ended"}'::text;
       CONTINUE;
+    END IF;
+
+    -- Let the next beat find the waiters that queued before the hold had this heartbeat.
+    IF v_has_others AND v_heartbeat IS NOT NULL THEN
+      UPDATE "pawl".waiters w SET heartbeat = v_heartbeat
+      WHERE w.lock_id = r.id AND w.keep_until > v_now AND w.heartbeat IS DISTINCT FROM v_heartbeat;
     END IF;
 
     v_token := NULL;

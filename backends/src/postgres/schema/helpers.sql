@@ -51,18 +51,6 @@ BEGIN
 END
 $$;
 
--- Returns the oldest waiter that a hold blocks, as [is_shared, age_ms].
-CREATE OR REPLACE FUNCTION "pawl".wanted(p_id bigint, p_hold uuid, p_shared boolean, p_now timestamptz) RETURNS json
-LANGUAGE plpgsql STABLE AS $$
-BEGIN
-  RETURN (
-    SELECT json_build_array(w.is_shared, "pawl".milliseconds(p_now - w.since)) FROM "pawl".waiters w
-    WHERE w.lock_id = p_id AND w.hold <> p_hold AND NOT (w.is_shared AND p_shared) AND w.keep_until > p_now
-    ORDER BY w.since, w.hold LIMIT 1
-  );
-END
-$$;
-
 -- Returns why a hold that has not expired refuses other attempts.
 CREATE OR REPLACE FUNCTION "pawl".hold_reason(p_hold uuid, p_vacancy text) RETURNS text
 LANGUAGE sql IMMUTABLE AS $$
@@ -75,50 +63,6 @@ CREATE OR REPLACE FUNCTION "pawl".holder(
 ) RETURNS json LANGUAGE sql STABLE AS $$
   SELECT CASE WHEN p_owner IS NOT NULL THEN json_build_array(
     p_owner, p_shared, p_token, "pawl".milliseconds(p_held_for), "pawl".milliseconds(p_left), p_idle, p_reason) END
-$$;
-
--- Notifies the waiters at the head of the queue that the key may be free for them.
-CREATE OR REPLACE FUNCTION "pawl".wake(p_id bigint, p_now timestamptz) RETURNS void
-LANGUAGE plpgsql AS $$
-DECLARE
-  v_waiter "pawl".waiters;
-  v_key text;
-  v_has_holders boolean;
-BEGIN
-  SELECT l.key, EXISTS (SELECT FROM "pawl".sharers s WHERE s.lock_id = p_id AND s.expires_at > p_now)
-  INTO v_key, v_has_holders FROM "pawl".locks l
-  WHERE l.id = p_id AND l.has_others AND (l.hold IS NULL OR "pawl".ends_at(l.expires_at, l.heartbeat) <= p_now);
-  IF NOT FOUND THEN
-    RETURN;
-  END IF;
-
-  FOR v_waiter IN
-    SELECT w.* FROM "pawl".waiters w
-    WHERE w.lock_id = p_id AND w.keep_until > p_now ORDER BY w.since, w.hold LIMIT 100
-  LOOP
-    EXIT WHEN NOT v_waiter.is_shared AND v_has_holders;
-    PERFORM pg_notify(v_waiter.channel, 'T ' || v_key) WHERE v_waiter.channel NOT LIKE '-%';
-    EXIT WHEN NOT v_waiter.is_shared;
-    v_has_holders := true;
-  END LOOP;
-END
-$$;
-
--- Notifies the sidecars whose holds block a new waiter that their key is wanted.
-CREATE OR REPLACE FUNCTION "pawl".notify_holders(
-  p_lock "pawl".locks, p_shared boolean, p_age_ms bigint, p_channel text, p_now timestamptz
-) RETURNS void LANGUAGE plpgsql AS $$
-BEGIN
-  PERFORM pg_notify(h.channel, concat_ws(
-    ' ', 'W', CASE WHEN p_shared THEN 's' ELSE 'x' END, p_age_ms, p_lock.key))
-  FROM (
-    SELECT p_lock.channel WHERE p_lock.hold IS NOT NULL AND p_lock.expires_at > p_now
-    UNION
-    (SELECT s.channel FROM "pawl".sharers s
-     WHERE s.lock_id = p_lock.id AND s.expires_at > p_now AND NOT p_shared LIMIT 100)
-  ) h
-  WHERE h.channel <> p_channel AND h.channel NOT LIKE '-%';
-END
 $$;
 
 -- Lists all current holds, for administrators. fencing_token is that of a hold's first lease, as

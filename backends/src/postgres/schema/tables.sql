@@ -1,7 +1,7 @@
 -- Pawl's schema for Postgres 12 or later, version 1: tables.
 --
--- Run tables.sql, epochs.sql, helpers.sql, calls.sql and upkeep.sql in this order, in a single
--- transaction. A sidecar does this itself if its role may create the schema. Otherwise a database
+-- Run tables.sql, epochs.sql, helpers.sql, queue.sql, calls.sql and upkeep.sql in this order, in a
+-- single transaction. A sidecar does this itself if its role may create the schema. Otherwise an
 -- administrator has to do it once. Running the files again is harmless.
 --
 -- To use a different schema, replace every occurrence of "pawl" with its quoted name.
@@ -97,16 +97,25 @@ CREATE TABLE IF NOT EXISTS "pawl".sharers (
 
 -- Queue entries. The table can be unlogged, because waiters repeat their requests after a crash,
 -- and each request includes the waiter's age.
+--
+-- An entry that ends leaves its row vacant for the key's next one. Joining and leaving a busy queue
+-- are then HOT updates, whereas inserts and deletes would leave index entries that every later call
+-- has to read until the next vacuum.
 CREATE UNLOGGED TABLE IF NOT EXISTS "pawl".waiters (
   lock_id bigint NOT NULL,
-  hold uuid NOT NULL,
+  -- Tells the rows of a key apart. The queue is ordered by since and hold.
+  number integer NOT NULL,
+  -- Null in a vacant row, whose keep_until is -infinity.
+  hold uuid,
   is_shared boolean NOT NULL,
   channel text NOT NULL,
   since timestamptz NOT NULL,
   keep_until timestamptz NOT NULL,
-  PRIMARY KEY (lock_id, hold)
-) WITH (autovacuum_vacuum_scale_factor = 0.05);
-CREATE INDEX IF NOT EXISTS waiters_keep_until ON "pawl".waiters (keep_until);
+  -- The heartbeat of the key's exclusive hold, by which a beat finds the waiters of its own keys.
+  heartbeat bigint,
+  PRIMARY KEY (lock_id, number)
+) WITH (fillfactor = 50, autovacuum_vacuum_scale_factor = 0.05);
+CREATE INDEX IF NOT EXISTS waiters_heartbeat ON "pawl".waiters (heartbeat) WHERE heartbeat IS NOT NULL;
 
 -- Tombstones of abandoned attempts. If a call of such an attempt is still in flight, it is rejected
 -- when it arrives.

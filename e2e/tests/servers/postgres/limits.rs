@@ -160,7 +160,7 @@ async fn cancelled_waiters_leave_nothing_behind() {
     }
 
     wait_for_advisory_locks(&server, 1).await;
-    assert_eq!(server.sql("SELECT count(*) FROM pawl.waiters"), ["0"]);
+    assert_eq!(server.sql("SELECT count(hold) FROM pawl.waiters"), ["0"]);
     assert_eq!(server.sql("SELECT count(*) FROM pawl.holds"), ["1"]);
 
     a.release(&held, granted.token).await;
