@@ -13,7 +13,8 @@
 //!
 //! # Invariants
 //! * Every call is a single statement, and therefore one transaction and one round trip. It first
-//!   locks the key's row, which serializes the calls for that key, and then reads the clock.
+//!   locks the key's row, which serializes the calls for that key, and then reads the clock. A
+//!   waiter's poll that changes nothing only reads.
 //! * A batch statement (see [`holds`] and [`renewals`]) never waits for a locked row, and only
 //!   locks the rows that it changes. A slow call therefore delays only its own key.
 //! * A call waits at the server for a locked row for at most a sixteenth of the shortest ttl,

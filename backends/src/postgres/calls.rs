@@ -28,7 +28,9 @@ use super::{
 pub(super) enum SqlCall {
     /// Tries the fast path for an uncontended key, and falls back to the general function.
     Acquire,
-    /// Skips the fast path, for an attempt whose key is probably held or contended.
+    /// Tries to respond to a waiter without a write, and falls back to the general function.
+    Poll,
+    /// Calls only the general function.
     AcquireAny,
     AcquireBatch,
     Release,
@@ -70,6 +72,12 @@ impl SqlCall {
                 &*format!("acquire_free({FAST_PATH_PARAMS}), \"pawl\".{acquire_any}"),
                 is_row_mode,
             ),
+            Self::Poll => (
+                &*format!(
+                    "poll_queue($1, $2, $3::uuid, $4, $9, $10, $11, $12), \"pawl\".{acquire_any}"
+                ),
+                is_row_mode,
+            ),
             Self::AcquireAny => (&*acquire_any, is_row_mode),
             Self::AcquireBatch => ("acquire_locks($1, $2::json, $3, $4)", is_row_mode),
             Self::Release => ("release_lock($1, $2, $3::uuid, $4)", NOT_DURABLE),
@@ -96,8 +104,8 @@ impl SqlCall {
             Self::Purge => ("purge($1)", NOT_DURABLE),
         };
 
-        // `coalesce` only has a second argument for `Acquire`, where it runs the general function
-        // if the fast path returns NULL.
+        // `coalesce` only has a second argument for `Acquire` and `Poll`, where it runs the general
+        // function if the fast path returns NULL.
         (
             format!("coalesce(\"pawl\".{call})"),
             format!("\"pawl\".commit_as({is_durable})"),
@@ -127,11 +135,14 @@ impl TimedAcquire {
     /// Returns whether this is the first request of an exclusive attempt. Only such a request may
     /// take the fast path, the SQL function `acquire_free`.
     pub(super) fn can_use_fast_path(&self) -> bool {
-        let is_follow_up = self
-            .request
+        self.request.mode == LockMode::Exclusive && !self.is_poll()
+    }
+
+    /// Returns whether this is a repeated request of an attempt that waits.
+    pub(super) fn is_poll(&self) -> bool {
+        self.request
             .queue_entry
-            .is_some_and(|entry| entry.sequence > 0);
-        self.request.mode == LockMode::Exclusive && !is_follow_up
+            .is_some_and(|entry| entry.sequence > 0)
     }
 }
 
@@ -155,6 +166,8 @@ pub(super) struct HoldResponse {
     ahead: Option<u32>,
     /// How long to wait before the next acquire, in milliseconds.
     retry_ms: Option<u64>,
+    /// When the queue entry is due for a refresh, in milliseconds, if the call did not write it.
+    refresh_ms: Option<u64>,
     /// The server's clock during the call, in microseconds since the Unix epoch.
     now_us: Option<i64>,
 }
@@ -220,6 +233,7 @@ impl HoldResponse {
                 holder: self.holder.map(EncodedHolder::decode).transpose()?,
                 ahead: self.ahead,
                 retry_in: self.retry_ms.map(Duration::from_millis),
+                refresh_in: self.refresh_ms.map(Duration::from_millis),
             }),
         })
     }
@@ -248,6 +262,8 @@ impl Connection {
     ) -> Result<AcquireResponse, BackendError> {
         let call = if attempt.can_use_fast_path() {
             SqlCall::Acquire
+        } else if attempt.is_poll() {
+            SqlCall::Poll
         } else {
             SqlCall::AcquireAny
         };

@@ -187,7 +187,7 @@ mod tests {
             (SCHEMA_VERSION, &*digest),
             (
                 1,
-                "afa4f3278efaa2bf86426067a710d3c1ff8f622bd26542aacab2c4221fc88565"
+                "c907591f41c3d9030457c7abcfd19915c646870969893a6922fc286f40cc7e62"
             ),
             "the SQL has changed. Before the first release, just update the digest. After it, also \
              raise SCHEMA_VERSION and the versions in the SQL, and decide how to migrate existing schemas."

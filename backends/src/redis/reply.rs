@@ -133,6 +133,7 @@ fn parse_busy(text: &str) -> Option<BusyInfo> {
         holder,
         ahead: ahead.parse().ok(),
         retry_in: parse_millis(retry_in).filter(|retry| !retry.is_zero()),
+        refresh_in: None,
     })
 }
 

@@ -144,6 +144,7 @@ impl VoteCounter {
                 .ballot
                 .retry_in(retry_hints.collect())
                 .filter(|retry| *retry > Duration::ZERO && reason != BusyReason::Contended),
+            refresh_in: None,
         }
     }
 
@@ -235,6 +236,7 @@ mod tests {
             retry_in: holder.expires_in,
             holder: Some(holder),
             ahead: Some(3),
+            refresh_in: None,
         }))
     }
 

@@ -237,6 +237,9 @@ pub struct BusyInfo {
     /// The longest time worth waiting before a retry, if known. This is typically the holder's
     /// remaining ttl or the remaining lock delay.
     pub retry_in: Option<Duration>,
+    /// Set if the backend has saved a write by not refreshing the attempt's queue entry. The next
+    /// acquire is then due at the latest this long after the start of this one.
+    pub refresh_in: Option<Duration>,
 }
 
 impl BusyInfo {
@@ -247,6 +250,7 @@ impl BusyInfo {
             holder: None,
             ahead: None,
             retry_in: None,
+            refresh_in: None,
         }
     }
 }

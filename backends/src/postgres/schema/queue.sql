@@ -113,3 +113,58 @@ BEGIN
   WHERE h.channel <> p_channel AND h.channel NOT LIKE '-%';
 END
 $$;
+
+-- The fast path of a waiter's repeated request. It locks and writes nothing, and responds as
+-- acquire_any would if the key is held exclusively or reserved for another waiter. It returns null,
+-- so that acquire_any decides, in every other case and whenever the entry has to be written.
+--
+-- An entry is normally refreshed once a sixth of its ttl has passed. Behind a hold that is older
+-- than that ttl, such as a leader's, it is only refreshed in its last sixth. refresh_ms tells the
+-- sidecar when to call for that. No entry lasts longer than the ttl that its sidecar asked for.
+CREATE OR REPLACE FUNCTION "pawl".poll_queue(
+  p_scope text, p_key text, p_hold uuid, p_ttl_ms bigint, p_shared boolean, p_fifo boolean, p_age_ms bigint, p_keep_ms bigint
+) RETURNS text LANGUAGE plpgsql AS $$
+DECLARE
+  c_ms CONSTANT interval := interval '1 millisecond';
+  -- The age that a request reports varies with the network's delay.
+  c_age_tolerance CONSTANT interval := 5 * c_ms;
+  v_epoch CONSTANT "pawl".epochs := "pawl".enter_epoch(p_ttl_ms);
+  v_id CONSTANT bigint := "pawl".hash_key(p_scope, p_key);
+  v_now CONSTANT timestamptz := clock_timestamp();
+  v_keep CONSTANT interval := p_keep_ms * c_ms;
+  v_min_left interval := v_keep * 5 / 6;
+  v_reason text := 'reserved';
+  v_holder json;
+  v_until timestamptz;
+  r record;
+BEGIN
+  -- A single statement, so that all of this is from one snapshot.
+  SELECT l.*, "pawl".ends_at(l.expires_at, l.heartbeat) AS ends_at, w.keep_until - v_now AS entry_left, a.total, a.reserved_until
+  INTO r
+  FROM "pawl".locks l, "pawl".waiters w, "pawl".entries_ahead(v_id, p_hold, p_shared, p_fifo, w.since, v_now) a
+  WHERE l.id = v_id AND l.has_others AND l.hold IS DISTINCT FROM p_hold
+    AND w.lock_id = v_id AND w.hold = p_hold AND w.since <= v_now - p_age_ms * c_ms + c_age_tolerance
+    AND NOT EXISTS (SELECT FROM "pawl".sharers s WHERE s.lock_id = v_id);
+  IF NOT FOUND OR v_epoch.paused_until > v_now THEN
+    RETURN NULL;
+  END IF;
+
+  IF r.hold IS NULL THEN
+    v_until := r.reserved_until;
+  ELSIF r.ends_at > v_now THEN
+    v_until := r.ends_at;
+    v_reason := "pawl".hold_reason(r.hold, r.vacancy);
+    v_holder := "pawl".holder(r.owner, false, r.token, v_now - r.since, r.ends_at - v_now, r.may_idle, v_reason);
+    IF r.since < v_now - v_keep THEN
+      v_min_left := v_keep / 6;
+    END IF;
+  END IF;
+  IF v_until IS NULL OR r.entry_left NOT BETWEEN v_min_left AND v_keep THEN
+    RETURN NULL;
+  END IF;
+
+  RETURN json_build_object(
+    'reason', v_reason, 'holder', v_holder, 'ahead', r.total, 'retry_ms', "pawl".milliseconds(v_until - v_now),
+    'refresh_ms', "pawl".milliseconds(r.entry_left - v_keep / 7), 'now_us', "pawl".microseconds(v_now))::text;
+END
+$$;

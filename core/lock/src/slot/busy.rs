@@ -103,7 +103,12 @@ impl Slot {
             return self.jitter.backoff_delay(backoff, attempt.failures);
         }
 
-        let delay = self.poll_delay(now, attempt, busy);
+        let until_refresh = busy
+            .refresh_in
+            .unwrap_or(Duration::MAX)
+            .saturating_sub(round_trip);
+        let delay = self.poll_delay(now, attempt, busy).min(until_refresh);
+
         // The backend's hint can shorten the delay, but not to less than the initial backoff.
         busy.retry_in
             .map_or(delay, |hint| delay.min(hint.max(retry.initial)))

@@ -70,3 +70,17 @@ fn backends_with_expensive_requests_do_not_poll_by_position() {
         assert!(next_poll_ms(&mut start_waiting(profile), behind(0)) >= 750);
     }
 }
+
+/// The refresh is not delayed by the round trip, or by the policy's initial backoff of 50 ms.
+#[test]
+fn a_waiter_polls_when_its_entry_is_due_for_a_refresh() {
+    let mut harness = SlotHarness::new(QueueOrder::Fifo);
+    harness.acquire(LockMode::Exclusive, 600_000, RenewMode::Auto);
+    harness.advance_ms(80);
+
+    let busy = BusyInfo {
+        refresh_in: Some(Duration::from_millis(100)),
+        ..behind(0)
+    };
+    assert_eq!(next_poll_ms(&mut harness, busy), 20);
+}

@@ -234,6 +234,7 @@ impl ReferenceLock {
             .values()
             .filter(|other| !other.mode.is_compatible(*mode));
         AcquireResponse::Busy(BusyInfo {
+            refresh_in: None,
             reason: if is_held {
                 BusyReason::Held
             } else if now < self.lock_delay_until {
