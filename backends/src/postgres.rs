@@ -59,6 +59,7 @@ use context::BackendContext;
 use dialer::{PostgresDialer, SessionManager};
 use errors::PostgresError;
 use holds::HoldClient;
+use listener::Listener;
 use renewals::RenewalClient;
 
 pub use config::{
@@ -83,6 +84,7 @@ mod framing;
 mod history;
 mod holds;
 mod key;
+mod listener;
 mod maintenance;
 mod marks;
 mod own_holds;
@@ -116,10 +118,10 @@ impl PostgresBackend {
         let context = Arc::new(BackendContext::new(config));
 
         let holds: Vec<_> = (0..connection_count)
-            .map(|index| {
+            .map(|_| {
                 let dialer = PostgresDialer {
                     context: Arc::clone(&context),
-                    is_listener: index == 0,
+                    listener: Arc::new(Listener::new(context.config.clock.clone())),
                 };
                 HoldClient::new(SessionManager::with_dialer(
                     dialer,
@@ -136,7 +138,7 @@ impl PostgresBackend {
         }
     }
 
-    /// Returns the manager of the connection that carries notifications, renewals and maintenance.
+    /// Returns the manager of the connection that carries renewals and maintenance.
     fn main_connection(&self) -> &SessionManager {
         &self.holds[0].manager
     }

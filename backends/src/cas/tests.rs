@@ -68,6 +68,7 @@ fn random_slot_config() -> SlotConfig {
             is_jittered: true,
         },
         min_poll_interval: None,
+        must_announce_reuse: false,
         max_poll_interval: None,
         poll_interval: millis(350),
         call_timeout: millis(500),

@@ -4,7 +4,7 @@ use std::{
     error::Error,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
 };
 
@@ -27,6 +27,7 @@ use super::{
     connect::RawConnection,
     context::BackendContext,
     errors::PostgresError,
+    listener::Listener,
     query::{TextRow, query},
 };
 use crate::connection::manager::OpenConnection;
@@ -43,9 +44,12 @@ pub(super) struct PostgresSession {
     pub(super) id: u64,
     /// Whether there is a pooler between the sidecar and the server.
     pub(super) is_pooled: bool,
-    /// The sidecar's notification channel. A pooler does not forward notifications, so behind one
+    /// The listener's channel. A pooler does not forward notifications, so behind one
     /// the name is prefixed with `-`, which tells the SQL functions not to send any.
     pub(super) channel: String,
+    listener: Arc<Listener>,
+    /// Whether the last `LISTEN` or `UNLISTEN` that was sent is a `LISTEN`.
+    is_listening: AtomicBool,
     /// The maximum number of advisory locks to take, which is this session's share of the server's
     /// lock table.
     pub(super) max_locks: usize,
@@ -116,6 +120,7 @@ impl PostgresSession {
     /// Creates a session that cancels `closed` when its connection closes.
     pub(super) fn new(
         context: Arc<BackendContext>,
+        listener: Arc<Listener>,
         RawConnection { client, mut driver }: RawConnection,
         closed: &CancellationToken,
         is_pooled: bool,
@@ -133,7 +138,9 @@ impl PostgresSession {
             client: Arc::new(client),
             id: 0,
             is_pooled,
-            channel: [if is_pooled { "-" } else { "" }, &context.channel].concat(),
+            channel: [if is_pooled { "-" } else { "" }, &listener.channel].concat(),
+            listener,
+            is_listening: AtomicBool::new(false),
             max_locks,
             server_clock,
             current_lock_timeout_ms: AtomicU64::new(0),
@@ -176,8 +183,12 @@ impl PostgresSession {
         let rows = if self.is_pooled {
             Box::pin(self.execute_pooled(call, params)).await?
         } else {
-            let ((), rows) =
-                tokio::join!(biased; self.sync_lock_timeout(), self.execute_direct(call, params));
+            let ((), (), rows) = tokio::join!(
+                biased;
+                self.sync_lock_timeout(),
+                self.sync_listening(),
+                self.execute_direct(call, params),
+            );
             rows?
         };
 
@@ -203,6 +214,24 @@ impl PostgresSession {
             let sql = format!("SET lock_timeout = {timeout_ms}");
             // This can only fail if the connection does, and the call itself reports that.
             let _result = Box::pin(self.client.batch_execute(&sql)).await;
+        }
+    }
+
+    /// Starts or stops listening, if the [`Listener`] has changed. The statement is pipelined with
+    /// the next call.
+    async fn sync_listening(&self) {
+        let should_listen = !self.is_pooled && self.listener.is_active();
+        if self.is_listening.swap(should_listen, Ordering::Relaxed) == should_listen {
+            return;
+        }
+
+        let command = if should_listen { "LISTEN" } else { "UNLISTEN" };
+        tracing::debug!(command, channel = self.channel, "changing the subscription");
+        let sql = format!("{command} \"{}\"", self.channel);
+        if Box::pin(self.client.batch_execute(&sql)).await.is_err() {
+            // Repeat a `LISTEN` with the next call. Until then, waiters and holders rely on polls
+            // and renewals, as for any lost hint.
+            self.is_listening.store(false, Ordering::Relaxed);
         }
     }
 
@@ -335,7 +364,8 @@ impl Connection {
     pub(super) async fn query(&self, sql: &str) -> Result<Vec<TextRow>, BackendError> {
         let rows = async {
             let _permit = self.pooler_permit.lock().await;
-            Ok(query(&self.client, sql).await?)
+            let ((), rows) = tokio::join!(biased; self.sync_listening(), query(&self.client, sql));
+            Ok(rows?)
         };
         self.complete_call(rows).await
     }

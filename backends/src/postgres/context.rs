@@ -26,8 +26,6 @@ const MAX_LOCK_TIMEOUT: Duration = Duration::from_secs(2);
 /// The configuration and state that all connections of a backend share.
 pub(super) struct BackendContext {
     pub(super) config: PostgresConfig,
-    /// The `LISTEN` channel of this sidecar.
-    pub(super) channel: String,
     pub(super) events: Arc<EventSink>,
     pub(super) response_timeout: Arc<ResponseTimeout>,
     /// The policy's maximum ttl, in milliseconds.
@@ -52,7 +50,6 @@ pub(super) struct BackendContext {
 impl BackendContext {
     pub(super) fn new(config: PostgresConfig) -> Self {
         let context = Self {
-            channel: format!("pawl_{:032x}", rand::random::<u128>()),
             events: Arc::default(),
             response_timeout: Arc::new(ResponseTimeout::with_max(MAX_RESPONSE_TIMEOUT)),
             max_ttl_ms: AtomicU32::new(0),

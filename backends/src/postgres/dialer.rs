@@ -18,6 +18,7 @@ use super::{
     connection::{Connection, PostgresSession},
     context::BackendContext,
     errors::PostgresError,
+    listener::Listener,
     probe,
     query::query,
     schema, trust,
@@ -35,8 +36,7 @@ pub(super) type SessionManager = manager::ConnectionManager<PostgresDialer>;
 /// Opens the connections of one [`SessionManager`].
 pub(super) struct PostgresDialer {
     pub(super) context: Arc<BackendContext>,
-    /// Whether these connections `LISTEN` for the sidecar's notifications.
-    pub(super) is_listener: bool,
+    pub(super) listener: Arc<Listener>,
 }
 
 /// Returns how long the next dial may take.
@@ -125,11 +125,7 @@ impl PostgresDialer {
         }
 
         if !is_pooled {
-            let mut settings = connect::session_settings_sql(server.version, context);
-            if self.is_listener {
-                // The channel name is generated, and contains nothing that needs escaping.
-                settings += &[" LISTEN \"", &context.channel, "\";"].concat();
-            }
+            let settings = connect::session_settings_sql(server.version, context);
             client.batch_execute(&settings).await?;
         }
 
@@ -145,6 +141,7 @@ impl PostgresDialer {
         let context = Arc::clone(context);
         Ok(PostgresSession::new(
             context,
+            Arc::clone(&self.listener),
             raw,
             closed,
             is_pooled,

@@ -15,7 +15,11 @@ use pawl_lock::{
     lease::LockMode,
 };
 
-use super::{calls::TimedAcquire, context::BackendContext, dialer::SessionManager};
+use super::{
+    calls::TimedAcquire,
+    context::BackendContext,
+    dialer::{PostgresDialer, SessionManager},
+};
 use crate::{batcher::Batcher, connection::manager::CallResult};
 
 /// The maximum number of keys in a batch, chosen so that the response fits into the server's 8 KiB
@@ -42,13 +46,40 @@ impl HoldClient {
         }
     }
 
+    /// Sends an acquire, and makes sure that its queue entry or reusable hold gets its hints.
     pub(super) async fn acquire(
         &self,
         request: &AcquireRequest,
     ) -> Result<AcquireResponse, BackendError> {
-        let context = &self.manager.dialer().context;
+        let PostgresDialer { context, listener } = self.manager.dialer();
         self.manager.record_ttl(request.ttl.as_duration());
         let attempt = TimedAcquire::new(request, context.now());
+
+        // Most callers that are willing to wait find the key free, so a first request does not
+        // listen just because it may queue.
+        let needs_hints = request.may_reuse || attempt.is_poll();
+        let _listening = needs_hints.then(|| listener.activate(request));
+        let was_listening = listener.is_active();
+
+        let response = self.acquire_once(&attempt).await?;
+        if request.queue_entry.is_none() || matches!(response, AcquireResponse::Granted(_)) {
+            return Ok(response);
+        }
+
+        let has_listened = was_listening && listener.is_active();
+        let _queued = listener.activate(request);
+        if has_listened {
+            return Ok(response);
+        }
+
+        // The key may have been released before the connection listened, so ask again. Even if that
+        // fails, the first request has left a queue entry.
+        let repeated = Box::pin(self.acquire_once(&attempt)).await;
+        repeated.map_err(|error| error.with_outcome(CallOutcome::Unknown))
+    }
+
+    async fn acquire_once(&self, attempt: &TimedAcquire) -> Result<AcquireResponse, BackendError> {
+        let context = &self.manager.dialer().context;
 
         let mut batched = None;
         if attempt.can_use_fast_path() {
@@ -61,9 +92,9 @@ impl HoldClient {
 
         let result = match batched {
             Some(result) => result,
-            None => send_acquire(&self.manager, &attempt).await,
+            None => send_acquire(&self.manager, attempt).await,
         };
-        context.resolve_acquire(request, result)
+        context.resolve_acquire(&attempt.request, result)
     }
 
     /// Releases a hold, and then runs the follow-up acquire if the request has one. An acquire of
@@ -72,7 +103,8 @@ impl HoldClient {
         &self,
         request: &ReleaseRequest,
     ) -> Result<ReleaseResponse, BackendError> {
-        let context = &self.manager.dialer().context;
+        let PostgresDialer { context, listener } = self.manager.dialer();
+        let _listening = request.next.as_ref().map(|next| listener.activate(next));
 
         // Try a release with a tombstone first, then a batch, and then an individual call. `result`
         // stays `None` until one of them has handled the request.

@@ -1,14 +1,16 @@
-//! Background maintenance: keeps the connections open, purges expired rows, and records the
-//! policy's maximum ttl at the server.
+//! Background maintenance: keeps the connections open, stops listening when no hint is needed,
+//! purges expired rows, and records the policy's maximum ttl at the server.
 
 use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use pawl_lock::backend::EventHandler;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_postgres::types::Type;
 
-use super::{PostgresBackend, PostgresMode, advisory::mirror_holds, calls::SqlCall};
+use super::{
+    PostgresBackend, PostgresMode, advisory::mirror_holds, calls::SqlCall, listener::LINGER,
+};
 use crate::sink::EventSubscription;
 
 /// How often expired rows are deleted.
@@ -38,7 +40,18 @@ impl PostgresBackend {
         };
 
         let connections = join_all(self.holds.iter().map(|client| client.manager.maintain()));
-        tokio::join!(connections, mirror, self.purge_loop());
+        tokio::join!(connections, mirror, self.unlisten_loop(), self.purge_loop());
+    }
+
+    async fn unlisten_loop(&self) {
+        loop {
+            sleep(LINGER).await;
+
+            for client in &self.holds {
+                let listener = &client.manager.dialer().listener;
+                listener.deactivate_if_unused(|| self.context.own_holds.has_reusable_hold());
+            }
+        }
     }
 
     async fn purge_loop(&self) {

@@ -38,6 +38,8 @@ struct TrackedHold {
     granted_at: Instant,
     /// When the hold expires unless it is renewed.
     expires_at: Instant,
+    /// See [`AcquireRequest::may_reuse`].
+    may_reuse: bool,
     /// Whether a renewal was sent that may have attached the hold to a heartbeat.
     may_have_heartbeat: bool,
     /// The hold's heartbeat and owner, as confirmed by the last renewal of its row.
@@ -51,8 +53,14 @@ impl OwnHolds {
     pub(super) fn record_grant(&self, request: &AcquireRequest, now: Instant) {
         let mut holds = self.table.lock();
         let ttl = request.ttl.as_duration();
-        holds.insert_or_extend(request.hold, &request.key, request.mode, now, ttl);
+        let hold = holds.insert_or_extend(request.hold, &request.key, request.mode, now, ttl);
+        hold.may_reuse = request.may_reuse;
         self.changed.notify_one();
+    }
+
+    /// Returns whether any hold needs hints about remote waiters.
+    pub(super) fn has_reusable_hold(&self) -> bool {
+        self.table.lock().by_id.values().any(|hold| hold.may_reuse)
     }
 
     /// Records that the server acknowledged the release or abandonment of a hold.
@@ -191,6 +199,7 @@ impl HoldTable {
             mode,
             granted_at: now,
             expires_at: now,
+            may_reuse: false,
             may_have_heartbeat: false,
             confirmed_heartbeat: None,
         });

@@ -178,6 +178,9 @@ pub struct AcquireRequest {
     /// Whether the sidecar may retain the hold without a lease. Other sidecars see this as
     /// [`Holder::may_be_idle`].
     pub may_idle: bool,
+    /// Whether the sidecar expects the hold to serve further leases, and so has to learn of remote
+    /// waiters at once. See [`BackendProfile::notifies_every_holder`].
+    pub may_reuse: bool,
 }
 
 /// An attempt's entry in the backend's queue for a key.

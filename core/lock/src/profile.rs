@@ -32,6 +32,9 @@ pub struct BackendProfile {
     /// Whether a sidecar may retain an idle hold. This requires the backend to show other sidecars
     /// that the hold may be idle.
     pub supports_retention: bool,
+    /// Whether the backend's hints about remote waiters, if it has any, go to every holder.
+    /// Otherwise they need [`may_reuse`](crate::backend::AcquireRequest::may_reuse).
+    pub notifies_every_holder: bool,
     /// How many renewals of one policy may be in flight. Further ones wait in the sidecar.
     pub max_renewals: usize,
     /// How many calls of each other kind, such as acquires or releases, may be in flight.
@@ -82,6 +85,7 @@ impl BackendProfile {
         max_poll_interval: None,
         expiry: ExpiryMode::Ttl,
         supports_retention: true,
+        notifies_every_holder: true,
         // Renewals are sent in batches of about a hundred.
         max_renewals: 1024,
         max_calls: 128,
@@ -112,6 +116,8 @@ impl BackendProfile {
         name: "postgres",
         class: SafetyClass::Safe,
         exception: "its clock is stepped ahead, or a former primary is not shut off",
+        // The server wakes every listener for each notification, so few sidecars should listen.
+        notifies_every_holder: false,
         // A renewal that writes its row is expensive, and every later call waits behind it.
         max_renewals: 256,
         ..Self::REDIS
@@ -126,6 +132,7 @@ impl BackendProfile {
         expiry: ExpiryMode::Observed,
         // After a reconnect every record is read, which needs large batches.
         max_renewals: 1024,
+        notifies_every_holder: true,
         ..Self::POSTGRES
     };
 
@@ -153,6 +160,7 @@ impl BackendProfile {
         max_renewals: 32,
         max_calls: 32,
         exception: "its Lease is edited or deleted, or a backup is restored",
+        notifies_every_holder: true,
         ..Self::POSTGRES
     };
 

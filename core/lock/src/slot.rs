@@ -45,6 +45,9 @@
 //!   for `retain` or until another sidecar wants the key, and is not renewed beyond that time. The
 //!   driver disables retention for new holds while retention costs more calls than it saves (see
 //!   [`RetentionStats`]).
+//! * **Announced reuse.** Both orders rely on hints about remote waiters. If the backend sends them
+//!   only on request, an exclusive hold that has not requested them serves one lease. An acquire
+//!   requests them if its hold may be retained, or if local callers are queueing for the key.
 //! * **Modes.** A hold serves only leases of its own mode. Shared waiters are served together, up
 //!   to the first exclusive waiter in the queue, whether local or remote.
 //! * **Lock delay.** After a lease has ended without an orderly release, the hold serves no waiter
@@ -166,6 +169,7 @@ mod view;
 ///         is_jittered: true,
 ///     },
 ///     min_poll_interval: None,
+///     must_announce_reuse: false,
 ///     max_poll_interval: None,
 ///     poll_interval: Duration::from_secs(1),
 ///     call_timeout: Duration::from_secs(2),

@@ -83,6 +83,7 @@ async fn main() {
         queue_entry: None,
         lock_delay: Duration::ZERO,
         may_idle: false,
+        may_reuse: false,
         owner: Owner::try_new("holder").expect("a valid owner"),
     };
 

@@ -48,6 +48,7 @@ pub fn acquire_request(key_name: &str) -> AcquireRequest {
         queue_entry: None,
         lock_delay: Duration::ZERO,
         may_idle: false,
+        may_reuse: false,
         owner: owner("somebody"),
     }
 }

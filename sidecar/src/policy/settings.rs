@@ -158,6 +158,7 @@ fn slot_config(
             factor: acquire.retry.factor,
             is_jittered: acquire.retry.jitter == pawl_crds::RetryJitter::Full,
         },
+        must_announce_reuse: !profile.notifies_every_holder,
         // The engine sets this while the backend delivers no hints.
         min_poll_interval: None,
         max_poll_interval: profile.max_poll_interval,
@@ -233,6 +234,7 @@ mod tests {
                     is_jittered: false,
                 },
                 min_poll_interval: None,
+                must_announce_reuse: false,
                 max_poll_interval: None,
                 poll_interval: BackendProfile::MEMORY.poll_interval,
                 call_timeout: Duration::from_millis(100),

@@ -64,6 +64,7 @@ pub(super) fn queued_request(ttl: Duration, entry_ttl: Duration) -> AcquireReque
         lock_delay: Duration::ZERO,
         owner: Owner::try_new("app").unwrap(),
         may_idle: false,
+        may_reuse: false,
     }
 }
 

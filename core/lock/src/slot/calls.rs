@@ -65,6 +65,10 @@ impl Slot {
         let id = self.hold_ids.next_id();
         let first = self.queue.front()?;
         let entry_waiter = self.queue_entry_waiter(now)?;
+
+        let is_exclusive = first.mode == LockMode::Exclusive;
+        let may_idle = is_exclusive && self.may_retain && self.was_used_recently(now);
+        let has_local_queue = self.queue.len() > 1 || matches!(self.phase, SlotPhase::Holding(_));
         let attempt = AttemptState {
             id,
             kind: entry_waiter.kind,
@@ -80,9 +84,8 @@ impl Slot {
                 self.config.order
             },
             is_queued: entry_waiter.can_wait(now),
-            may_idle: first.mode == LockMode::Exclusive
-                && self.may_retain
-                && self.was_used_recently(now),
+            may_idle,
+            may_reuse: may_idle || (is_exclusive && has_local_queue),
             queue_entry_ttl: self.queue_entry_ttl(first.ttl),
             queue_moved_at: now,
             last_call_at: now,
@@ -118,6 +121,7 @@ impl Slot {
             lock_delay: self.config.lock_delay_for(attempt.kind),
             owner: attempt.owner.clone(),
             may_idle: attempt.may_idle,
+            may_reuse: attempt.may_reuse,
         }
     }
 
@@ -147,6 +151,7 @@ impl Slot {
             attempt.is_queued |= entry_waiter.can_wait(now);
             attempt.owner = first.owner.clone();
             attempt.ttl = attempt.ttl.max(first.ttl);
+            attempt.may_reuse |= attempt.mode == LockMode::Exclusive && self.queue.len() > 1;
         }
 
         // The waiter that the slot has yielded to has had its turn, and may be dead.

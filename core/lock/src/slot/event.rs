@@ -39,6 +39,9 @@ pub struct SlotConfig {
     pub idle_limit: Option<Duration>,
     /// The backoff between failed attempts.
     pub retry: Backoff,
+    /// Whether an exclusive hold serves further leases only if its acquire has announced that
+    /// (rule: Announced reuse).
+    pub must_announce_reuse: bool,
     /// If set, no hints arrive, and waiters poll by their position in the queue. The first one
     /// starts at this interval, and backs off to `poll_interval`.
     pub min_poll_interval: Option<Duration>,

@@ -72,6 +72,7 @@ pub(super) const MAX_GRACE: Duration = Duration::from_millis(500);
 
 /// An attempt to acquire the key. All of its backend calls use the same id.
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub(super) struct AttemptState {
     pub(super) id: HoldId,
     /// What the attempt's waiter wants the key for.
@@ -92,6 +93,8 @@ pub(super) struct AttemptState {
     /// Whether the hold may be retained: this sidecar used the key recently, and no other sidecar
     /// has used it since.
     pub(super) may_idle: bool,
+    /// Whether the attempt asks for hints about remote waiters (rule: Announced reuse).
+    pub(super) may_reuse: bool,
     /// How long the queue entry lasts after each call.
     pub(super) queue_entry_ttl: Duration,
     /// When the attempt began, or last saw a change of its position or of why the key is busy.

@@ -54,12 +54,13 @@ impl Slot {
         // ended.
         let is_free = self.leases.is_empty() && now >= self.reserved_until();
 
-        // The hold cannot serve the waiter if the modes differ, if a remote waiter goes first, or
-        // if it is vacant or has run out of tokens. Only a shared hold can get new ones with a
+        // The hold cannot serve the waiter if the modes differ, if a remote waiter may go first,
+        // or if it is vacant or has run out of tokens. Only a shared hold can get new ones with a
         // renewal.
         let token = hold.next_token();
         let needs_new_hold = hold.attempt.mode != waiter.mode
             || self.must_yield(hold, waiter)
+            || self.may_have_missed_waiter(hold)
             || hold.vacancy.is_some()
             || (token.is_none() && hold.attempt.mode == LockMode::Exclusive);
         if needs_new_hold {
@@ -158,6 +159,15 @@ impl Slot {
                 QueueOrder::Fifo => since < waiter.arrived_at,
                 QueueOrder::Any => hold.overtakes >= MAX_OVERTAKES,
             })
+    }
+
+    /// Returns whether a remote waiter may have queued without a hint (rule: Announced reuse). A
+    /// shared hold learns of it from the renewal that precedes a later lease.
+    fn may_have_missed_waiter(&self, hold: &Hold) -> bool {
+        self.config.must_announce_reuse
+            && !hold.attempt.may_reuse
+            && hold.attempt.mode == LockMode::Exclusive
+            && hold.leases_served > 0
     }
 
     /// Returns when the remote waiter arrived, if there is one whose mode conflicts with the hold.

@@ -38,6 +38,7 @@ impl HashableSlot {
                 is_jittered: false,
             },
             min_poll_interval: None,
+            must_announce_reuse: false,
             max_poll_interval: None,
             poll_interval: Duration::from_secs(1),
             call_timeout: Duration::from_secs(1),

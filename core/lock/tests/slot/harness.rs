@@ -249,6 +249,7 @@ pub(crate) fn slot_config(lock_delay: Duration) -> SlotConfig {
             is_jittered: true,
         },
         min_poll_interval: None,
+        must_announce_reuse: false,
         max_poll_interval: None,
         poll_interval: Duration::from_secs(1),
         call_timeout: Duration::from_secs(2),

@@ -282,6 +282,7 @@ pub(crate) fn slot_config(
             is_jittered: true,
         },
         min_poll_interval: None,
+        must_announce_reuse: false,
         max_poll_interval: None,
         poll_interval: Duration::from_millis(poll_ms),
         call_timeout: Duration::from_millis(300),

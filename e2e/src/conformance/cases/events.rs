@@ -146,7 +146,10 @@ pub async fn a_holder_is_notified_of_a_waiter(cx: &CaseContext) {
         (LockMode::Shared, LockMode::Exclusive),
     ] {
         let key = cx.new_key();
-        let hold = cx.attempt(&key, &a.profile()).with_mode(held_mode);
+        let hold = AcquireRequest {
+            may_reuse: !a.profile().notifies_every_holder,
+            ..cx.attempt(&key, &a.profile()).with_mode(held_mode)
+        };
         a.expect_granted(&hold).await;
 
         b.expect_busy(&cx.attempt(&key, &b.profile())).await;

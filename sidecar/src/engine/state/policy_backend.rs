@@ -180,6 +180,7 @@ impl PolicyBackend {
         config.retain = Duration::ZERO;
         if !delivers_hints {
             config.min_poll_interval = profile.min_poll_interval;
+            config.must_announce_reuse = false;
         }
         Arc::new(config)
     }
