@@ -15,11 +15,9 @@ use crate::sink::EventSubscription;
 
 /// How often expired rows are deleted.
 const PURGE_INTERVAL: Duration = Duration::from_mins(1);
-/// The maximum number of rows that one purge deletes from each table.
+/// The maximum number of rows that one purge handles in each table. It exceeds the number of keys
+/// that a sidecar can create in the same round trips.
 const MAX_PURGED_ROWS: i64 = 500;
-
-/// The shorter interval between purges while there are more rows to delete.
-const BACKLOG_PURGE_INTERVAL: Duration = Duration::from_secs(1);
 
 impl PostgresBackend {
     /// Runs all background tasks of the backend. Never returns, and is safe to cancel at any time.
@@ -81,9 +79,11 @@ impl PostgresBackend {
             });
             let purged = timeout(PURGE_INTERVAL, purged).await;
 
+            // Any pause would limit the rate at which keys can be deleted, but not the rate at
+            // which they are created. Other calls get their turn between two purges.
             let has_more = matches!(purged, Ok(Ok(deleted)) if deleted.response >= MAX_PURGED_ROWS);
             delay = if has_more {
-                BACKLOG_PURGE_INTERVAL
+                Duration::ZERO
             } else {
                 PURGE_INTERVAL
             };

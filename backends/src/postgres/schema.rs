@@ -187,7 +187,7 @@ mod tests {
             (SCHEMA_VERSION, &*digest),
             (
                 1,
-                "c907591f41c3d9030457c7abcfd19915c646870969893a6922fc286f40cc7e62"
+                "1d6ba3f5cbb79b2c2de9eeaa4ba5123215641c6367e645b3c3fa7598cb7b4b3e"
             ),
             "the SQL has changed. Before the first release, just update the digest. After it, also \
              raise SCHEMA_VERSION and the versions in the SQL, and decide how to migrate existing schemas."

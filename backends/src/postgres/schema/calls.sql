@@ -14,35 +14,50 @@
 -- The fast path: grants an exclusive hold if the key is free and uncontended. Otherwise it returns
 -- null, and acquire_any decides.
 --
--- It consists of a single statement, because each additional one would cost as much as the row
--- update itself. The conditions on the key are in the ON CONFLICT clause, which locks the existing
--- row and reads its latest version. The hold's ttl counts from before any wait for that row.
+-- The grant is a single statement, because each additional one would cost as much as the row update
+-- itself. The conditions on the key are in the ON CONFLICT clause, which locks the existing row and
+-- reads its latest version. The hold's ttl counts from before any wait for that row.
 --
 -- The epoch is read as in enter_epoch. The fast path is disabled for an hour after a promotion or a
 -- restore, because the recovery pause may then depend on the caller's maximum ttl (see lost_until).
+-- It also needs READ COMMITTED, to see the floor of a concurrent purge. At the stricter levels,
+-- which only occur behind a pooler, acquire_any fails if it meets such a purge.
 CREATE OR REPLACE FUNCTION "pawl".acquire_free(
   p_scope text, p_key text, p_hold uuid, p_ttl_ms bigint, p_idle boolean, p_owner text, p_channel text, p_not_after_us bigint
 ) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
   v_now CONSTANT timestamptz := clock_timestamp();
   v_now_us CONSTANT bigint := "pawl".microseconds(v_now);
-  v_response text;
+  v_token bigint;
+  v_before bigint;
 BEGIN
   INSERT INTO "pawl".locks AS l (id, scope, key, token, epoch, hold, owner, channel, since, expires_at, may_idle)
-  SELECT "pawl".hash_key(p_scope, p_key), p_scope, p_key, "pawl".next_token(0, 1, e.number, v_now_us), e.number, p_hold,
-         p_owner, p_channel, v_now, v_now + p_ttl_ms * interval '1 millisecond', p_idle
+  SELECT "pawl".hash_key(p_scope, p_key), p_scope, p_key, "pawl".next_token(0, 1, e.number, e.token_floor, v_now_us), e.number,
+         p_hold, p_owner, p_channel, v_now, v_now + p_ttl_ms * interval '1 millisecond', p_idle
   FROM "pawl".epochs e
   WHERE e.canary = (SELECT m.xmin FROM "pawl".canaries m WHERE m.system = current_setting('pawl.system', true) LIMIT 1)
     AND e.paused_until <= v_now AND e.replaced_at <= v_now - interval '61 minutes' AND e.served_ms >= p_ttl_ms
-    AND v_now_us <= p_not_after_us
+    AND v_now_us <= p_not_after_us AND current_setting('transaction_isolation') = 'read committed'
   ON CONFLICT (id) DO UPDATE
-  SET token = "pawl".next_token(l.token, l.epoch, excluded.epoch, v_now_us), token_before = l.token, epoch = excluded.epoch,
-      hold = excluded.hold, owner = excluded.owner, channel = excluded.channel, since = excluded.since,
-      expires_at = excluded.expires_at, may_idle = excluded.may_idle, vacancy = NULL, used_on = excluded.used_on
+  SET token = greatest("pawl".next_token(l.token, l.epoch, excluded.epoch, 0, v_now_us), excluded.token), token_before = l.token,
+      epoch = excluded.epoch, hold = excluded.hold, owner = excluded.owner, channel = excluded.channel, since = excluded.since,
+      expires_at = excluded.expires_at, may_idle = excluded.may_idle, vacancy = NULL
   WHERE l.hold IS NULL AND l.heartbeat IS NULL AND NOT l.has_others AND l.abandoned_until <= excluded.since
     AND l.key = excluded.key AND l.scope = excluded.scope
-  RETURNING format('{"token":%s,"before":%s,"now_us":%s}', l.token, coalesce(l.token_before, 0), v_now_us) INTO v_response;
-  RETURN v_response;
+  RETURNING l.token, coalesce(l.token_before, 0) INTO v_token, v_before;
+  IF NOT FOUND THEN
+    RETURN NULL;
+  END IF;
+
+  -- The row had no token, so read the floor again (see next_token).
+  IF v_before = 0 THEN
+    IF v_token <= (SELECT e.token_floor FROM "pawl".epochs e) THEN
+      UPDATE "pawl".locks l SET token = (SELECT e.token_floor + 1 FROM "pawl".epochs e)
+      WHERE l.id = "pawl".hash_key(p_scope, p_key) RETURNING l.token INTO v_token;
+    END IF;
+  END IF;
+
+  RETURN format('{"token":%s,"before":%s,"now_us":%s}', v_token, v_before, v_now_us);
 END
 $$;
 
@@ -59,7 +74,7 @@ DECLARE
 BEGIN
   UPDATE "pawl".locks l
   SET hold = CASE WHEN "pawl".ends_at(l.expires_at, l.heartbeat) <= v_now THEN l.hold END,
-      expires_at = "pawl".ends_at(l.expires_at, l.heartbeat), heartbeat = NULL
+      expires_at = least("pawl".ends_at(l.expires_at, l.heartbeat), v_now), heartbeat = NULL
   WHERE l.id = p_id AND l.hold = p_hold AND l.token = coalesce(p_token, l.token) RETURNING l.hold IS NULL INTO v_was_owner;
   IF FOUND THEN
     RETURN v_was_owner;
@@ -199,15 +214,15 @@ BEGIN
     PERFORM "pawl".dequeue(v_lock.id, p_hold, v_now);
   END IF;
   IF v_until IS NULL THEN
-    v_token := "pawl".next_token(v_lock.token, v_lock.epoch, v_epoch.number, v_now_us);
+    v_token := "pawl".next_token(v_lock.token, v_lock.epoch, v_epoch.number, (SELECT e.token_floor FROM "pawl".epochs e), v_now_us);
 
     IF v_has_sharers THEN
       DELETE FROM "pawl".sharers s WHERE s.lock_id = v_lock.id AND s.expires_at <= v_now;
     END IF;
     UPDATE "pawl".locks l
     SET token = v_token, token_before = l.token, epoch = v_epoch.number, hold = CASE WHEN NOT p_shared THEN p_hold END,
-        owner = p_owner, channel = p_channel, since = v_now, expires_at = v_expires_at, heartbeat = NULL, may_idle = p_idle,
-        vacancy = NULL, has_others = p_shared OR v_has_waiters, used_on = (v_now AT TIME ZONE 'UTC')::date
+        owner = p_owner, channel = p_channel, since = v_now, expires_at = CASE WHEN p_shared THEN v_now ELSE v_expires_at END,
+        heartbeat = NULL, may_idle = p_idle, vacancy = NULL, has_others = p_shared OR v_has_waiters
     WHERE l.id = v_lock.id;
 
     IF p_shared THEN
@@ -275,7 +290,7 @@ DECLARE
   v_was_owner boolean := true;
 BEGIN
   -- The common case: an exclusive hold that is valid without its heartbeat.
-  UPDATE "pawl".locks l SET hold = NULL, heartbeat = NULL
+  UPDATE "pawl".locks l SET hold = NULL, heartbeat = NULL, expires_at = clock_timestamp()
   WHERE l.id = v_id AND l.hold = p_hold AND l.token = p_token AND l.expires_at > clock_timestamp()
   RETURNING l.has_others INTO v_has_others;
 
@@ -435,9 +450,7 @@ DECLARE
 BEGIN
   -- Update the row, so that a call with an older snapshot (under REPEATABLE READ) fails instead of
   -- missing these changes.
-  UPDATE "pawl".locks l
-  SET used_on = (v_now AT TIME ZONE 'UTC')::date, abandoned_until = greatest(l.abandoned_until, v_keep_until)
-  WHERE l.id = v_lock.id;
+  UPDATE "pawl".locks l SET abandoned_until = greatest(l.abandoned_until, v_keep_until) WHERE l.id = v_lock.id;
 
   INSERT INTO "pawl".abandoned (hold, keep_until) VALUES (p_hold, v_keep_until)
   ON CONFLICT (hold) DO UPDATE SET keep_until = excluded.keep_until;
@@ -452,9 +465,9 @@ $$;
 -- Extends the heartbeat p_id, and with it all of its holds. If that heartbeat has expired, is
 -- stopped, or has a locked row, this starts the new heartbeat p_next instead, which has no holds.
 --
--- Returns [the id of the live heartbeat, the result of wanted_holds]. The latter is null
--- if it would not fit into the server's send buffer. The server would otherwise start sending it
--- before the commit, and could block on a stopped sidecar with the row still locked.
+-- Returns [the id of the live heartbeat, the result of wanted_holds]. The latter is null if it
+-- would not fit into the server's send buffer. The server would otherwise start sending it before
+-- the commit, and could block on a stopped sidecar with the row still locked.
 CREATE OR REPLACE FUNCTION "pawl".beat(p_id bigint, p_next bigint, p_ttl_ms bigint) RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
@@ -536,7 +549,8 @@ BEGIN
     v_token := NULL;
     IF r.fresh THEN
       UPDATE "pawl".locks l
-      SET token = "pawl".next_token(l.token, l.epoch, v_epoch.number, "pawl".microseconds(v_now)), epoch = v_epoch.number
+      SET token = "pawl".next_token(l.token, l.epoch, v_epoch.number, v_epoch.token_floor, "pawl".microseconds(v_now)),
+          epoch = v_epoch.number
       WHERE l.id = r.id RETURNING l.token INTO v_token;
       UPDATE "pawl".sharers s SET token = v_token WHERE s.lock_id = r.id AND s.hold = r.hold;
     END IF;

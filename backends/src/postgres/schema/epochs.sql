@@ -144,6 +144,12 @@ BEGIN
       v_epoch.paused_until, v_since + greatest(v_epoch.served_ms, v_epoch.served_before_ms) * interval '1 millisecond');
     DELETE FROM "pawl".canaries;
     INSERT INTO "pawl".canaries (system) VALUES (v_system) RETURNING xmin INTO v_epoch.canary;
+
+    -- Before it skips, the floor advances by half of the time that has passed. That is more than
+    -- raise_floor can have added, and a later restore of the same backup gets a higher floor.
+    v_epoch.token_floor := "pawl".epoch_skip() + greatest(
+      v_epoch.token_floor + "pawl".milliseconds(v_now - v_epoch.floor_raised_at) / 2, "pawl".microseconds(v_now) / 1000);
+    v_epoch.floor_raised_at := v_now;
   END IF;
 
   v_epoch.server_started_at := pg_postmaster_start_time();
@@ -157,7 +163,7 @@ BEGIN
   UPDATE "pawl".epochs e
   SET canary = v_epoch.canary, number = v_epoch.number, history = v_epoch.history, paused_until = v_epoch.paused_until,
       replaced_at = v_epoch.replaced_at, served_ms = v_epoch.served_ms, allowed_ms = v_epoch.allowed_ms,
-      server_started_at = v_epoch.server_started_at
+      server_started_at = v_epoch.server_started_at, token_floor = v_epoch.token_floor, floor_raised_at = v_epoch.floor_raised_at
   WHERE e.* IS DISTINCT FROM v_epoch;
   RETURN v_epoch;
 END
@@ -195,10 +201,16 @@ BEGIN
 END
 $$;
 
--- Returns the next token of a key. The first token in a new epoch skips ahead by about 4 million,
--- which is more than the number of grants of one key that the previous epoch can have lost.
-CREATE OR REPLACE FUNCTION "pawl".next_token(p_last bigint, p_last_epoch integer, p_epoch integer, p_now_us bigint)
+-- Returns how far the floor and each key's token skip ahead in a new epoch. That is more than the
+-- number of grants of one key that the previous epoch can have lost, or 70 minutes of the clock.
+CREATE OR REPLACE FUNCTION "pawl".epoch_skip() RETURNS bigint
+LANGUAGE sql IMMUTABLE AS $$ SELECT 4194304::bigint $$;
+
+-- Returns the next token of a key.
+--
+-- If the key's row has no token yet, the floor must have been read after that row was locked. An
+-- earlier floor may not cover a row that the purge has deleted since.
+CREATE OR REPLACE FUNCTION "pawl".next_token(p_last bigint, p_last_epoch integer, p_epoch integer, p_floor bigint, p_now_us bigint)
 RETURNS bigint LANGUAGE sql IMMUTABLE AS $$
-  SELECT CASE WHEN p_last_epoch = p_epoch THEN greatest(p_last + 1, p_now_us / 1000)
-              ELSE greatest(p_last, p_now_us / 1000) + 4194304 END
+  SELECT greatest(p_last + 1 + abs(p_epoch - p_last_epoch) * "pawl".epoch_skip(), p_floor + 1, p_now_us / 1000)
 $$;

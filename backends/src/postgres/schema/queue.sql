@@ -54,7 +54,7 @@ BEGIN
 END
 $$;
 
--- Returns an object that maps each hold of a heartbeat that blocks a waiter to the result of wanted.
+-- Returns an object with the result of wanted for each hold of a heartbeat that blocks a waiter.
 --
 -- It must use the indexes. If all waiters are blocked by one other heartbeat, the statistics would
 -- make the planner read them all.

@@ -29,7 +29,7 @@ BEGIN
 END
 $$;
 
--- One row for each key that was used today or yesterday, including the key's exclusive hold. The
+-- One row for each key that was used in the last 15 minutes, including its exclusive hold. The
 -- hold lasts until its sidecar releases it or it expires by the server's clock (see ends_at), even
 -- if its session is closed earlier. Every call that changes a key's holds or waiters locks this row
 -- first, which serializes those calls.
@@ -51,6 +51,7 @@ CREATE TABLE IF NOT EXISTS "pawl".locks (
   -- The notification channel of the holder's sidecar.
   channel text,
   since timestamptz,
+  -- Without an exclusive hold, this is the time of its release or of the last shared grant.
   expires_at timestamptz,
   -- The heartbeat that extends the hold beyond expires_at. The first renewal sets it.
   heartbeat bigint,
@@ -63,11 +64,11 @@ CREATE TABLE IF NOT EXISTS "pawl".locks (
   has_others boolean NOT NULL DEFAULT false,
   -- The time until which calls of an abandoned attempt may still arrive.
   abandoned_until timestamptz NOT NULL DEFAULT '-infinity',
-  -- The day of the last use. It is not more precise, because an indexed column that changed with
-  -- every grant would prevent HOT updates.
-  used_on date NOT NULL DEFAULT (clock_timestamp() AT TIME ZONE 'UTC')::date
+  -- When the purge next checks whether the key is still in use. Only the purge changes it, because
+  -- an indexed column that changed with every grant would prevent HOT updates.
+  purge_at timestamptz NOT NULL DEFAULT clock_timestamp() + interval '15 minutes'
 ) WITH (fillfactor = 70, autovacuum_vacuum_scale_factor = 0.05);
-CREATE INDEX IF NOT EXISTS locks_used_on ON "pawl".locks (used_on);
+CREATE INDEX IF NOT EXISTS locks_purge_at ON "pawl".locks (purge_at);
 
 -- Each sidecar has one heartbeat for each ttl. A beat extends all exclusive holds that refer to the
 -- heartbeat.
@@ -166,7 +167,11 @@ CREATE TABLE IF NOT EXISTS "pawl".epochs (
   served_before_ms bigint NOT NULL DEFAULT 0,
   allowed_ms bigint NOT NULL DEFAULT 0,
   allowed_before_ms bigint NOT NULL DEFAULT 0,
-  rotated_at timestamptz NOT NULL DEFAULT clock_timestamp()
+  rotated_at timestamptz NOT NULL DEFAULT clock_timestamp(),
+  -- Every new token is above the floor, and a key's row is only deleted once the floor has reached
+  -- its token. The floor never decreases (see raise_floor).
+  token_floor bigint NOT NULL DEFAULT 0,
+  floor_raised_at timestamptz NOT NULL DEFAULT 'epoch'
 );
 
 -- The canary of the current epoch. The table is unlogged, so crash recovery and promotion empty it,

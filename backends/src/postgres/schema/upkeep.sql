@@ -70,17 +70,66 @@ BEGIN
 END
 $$;
 
--- Deletes at most p_max_rows unused rows from each table. Returns the largest number of rows deleted
--- from any one table.
+-- Raises the floor to the clock, every five minutes and after the clock was set back. That covers a
+-- token before its row is due, and rarely writes the epoch's row, which every call reads.
 --
--- A key's row can be deleted if it was last used before yesterday and the server's clock has passed
--- its token. Tokens still increase after that, because a new token is never below the clock.
+-- In a new epoch or after the clock was set back, the floor is ahead of the clock. It then advances
+-- by a step that is smaller than five minutes, so that the clock catches up. It never adopts a
+-- token, which may be arbitrarily far ahead: a failover that lost such a jump could not skip it.
+CREATE OR REPLACE FUNCTION "pawl".raise_floor(p_now timestamptz) RETURNS void
+LANGUAGE plpgsql AS $$
+BEGIN
+  UPDATE "pawl".epochs e SET token_floor = greatest(e.token_floor + 50000, "pawl".microseconds(p_now) / 1000), floor_raised_at = p_now
+  WHERE e.floor_raised_at NOT BETWEEN p_now - interval '5 minutes' AND p_now + interval '5 minutes';
+END
+$$;
+
+-- Checks at most p_max_rows keys that are due, and returns their number. It deletes those whose
+-- last hold or minHold ended 15 minutes ago, which exceeds any lock delay, and postpones the rest.
+--
+-- The floor that covers a deleted token is committed before or with the deletion, so no crash,
+-- standby or dump can have the deletion without it.
+--
+-- The planner would scan a table of moderate size for each batch. Forbidding that inflates the
+-- estimated cost of reading the epoch, which must not trigger the JIT compiler.
+CREATE OR REPLACE FUNCTION "pawl".purge_keys(p_max_rows bigint, p_now timestamptz) RETURNS bigint
+LANGUAGE plpgsql SET enable_seqscan = off SET jit = off AS $$
+DECLARE
+  c_keep CONSTANT interval := interval '15 minutes';
+  v_floor CONSTANT bigint := (SELECT e.token_floor FROM "pawl".epochs e);
+  v_ids CONSTANT bigint[] := ARRAY(
+    SELECT l.id FROM "pawl".locks l WHERE l.purge_at <= p_now ORDER BY l.purge_at LIMIT p_max_rows FOR UPDATE SKIP LOCKED);
+BEGIN
+  DELETE FROM "pawl".waiters w WHERE w.lock_id = ANY (v_ids) AND w.keep_until <= p_now;
+  DELETE FROM "pawl".sharers s WHERE s.lock_id = ANY (v_ids) AND s.expires_at <= p_now - c_keep;
+
+  -- Each term is a time until which the row is needed. A hold may be released early, so no row is
+  -- postponed by more than c_keep.
+  WITH needed AS MATERIALIZED (
+    SELECT l.id, greatest(
+      "pawl".ends_at(l.expires_at, l.heartbeat) + c_keep,
+      (SELECT max(s.expires_at) FROM "pawl".sharers s WHERE s.lock_id = l.id) + c_keep,
+      (SELECT max(w.keep_until) FROM "pawl".waiters w WHERE w.lock_id = l.id) + c_keep,
+      l.abandoned_until,
+      CASE WHEN l.token > coalesce(v_floor, 0) THEN p_now + c_keep END) AS until
+    FROM "pawl".locks l WHERE l.id = ANY (v_ids)
+  ), postponed AS (
+    UPDATE "pawl".locks l SET purge_at = least(n.until, p_now + c_keep) FROM needed n
+    WHERE l.id = n.id AND n.until > p_now
+  )
+  DELETE FROM "pawl".locks l WHERE l.id = ANY (ARRAY(SELECT n.id FROM needed n WHERE n.until <= p_now));
+
+  RETURN cardinality(v_ids);
+END
+$$;
+
+-- Handles at most p_max_rows old rows of each table. Returns the largest number that it has handled
+-- in any one table.
 CREATE OR REPLACE FUNCTION "pawl".purge(p_max_rows bigint) RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
   v_deleted bigint;
   v_now CONSTANT timestamptz := clock_timestamp();
-  v_today CONSTANT date := (v_now AT TIME ZONE 'UTC')::date;
   v_rows bigint;
 BEGIN
   -- Only remember the longest ttls of today and yesterday, so that a policy that once allowed an
@@ -89,15 +138,11 @@ BEGIN
   UPDATE "pawl".epochs e
   SET served_before_ms = e.served_ms, served_ms = 0, allowed_before_ms = e.allowed_ms, allowed_ms = 0, rotated_at = v_now
   WHERE e.rotated_at < v_now - interval '1 day';
-
-  DELETE FROM "pawl".waiters WHERE ctid = ANY (ARRAY(
-    SELECT w.ctid FROM "pawl".waiters w WHERE w.keep_until <= v_now LIMIT p_max_rows FOR UPDATE SKIP LOCKED));
-  GET DIAGNOSTICS v_deleted = ROW_COUNT;
+  PERFORM "pawl".raise_floor(v_now);
 
   DELETE FROM "pawl".abandoned WHERE ctid = ANY (ARRAY(
     SELECT a.ctid FROM "pawl".abandoned a WHERE a.keep_until <= v_now LIMIT p_max_rows FOR UPDATE SKIP LOCKED));
-  GET DIAGNOSTICS v_rows = ROW_COUNT;
-  v_deleted := greatest(v_deleted, v_rows);
+  GET DIAGNOSTICS v_deleted = ROW_COUNT;
 
   -- The lock delay counts from a heartbeat's expiry, so an expired heartbeat is kept for longer
   -- than the maximum lock delay.
@@ -106,30 +151,12 @@ BEGIN
   GET DIAGNOSTICS v_rows = ROW_COUNT;
   v_deleted := greatest(v_deleted, v_rows);
 
-  -- The lock delay also counts from the expiry of a shared hold, so that is kept as long as its
-  -- key's row.
-  DELETE FROM "pawl".sharers WHERE ctid = ANY (ARRAY(
-    SELECT s.ctid FROM "pawl".locks l JOIN "pawl".sharers s ON s.lock_id = l.id
-    WHERE l.used_on < v_today - 1 AND s.expires_at <= v_now - interval '1 day'
-    LIMIT p_max_rows FOR UPDATE OF s SKIP LOCKED));
-  GET DIAGNOSTICS v_rows = ROW_COUNT;
-  v_deleted := greatest(v_deleted, v_rows);
-
-  DELETE FROM "pawl".locks WHERE ctid = ANY (ARRAY(
-    SELECT l.ctid FROM "pawl".locks l
-    WHERE l.used_on < v_today - 1 AND l.token < "pawl".microseconds(v_now) / 1000
-      AND (l.hold IS NULL OR "pawl".ends_at(l.expires_at, l.heartbeat) <= v_now - interval '1 day')
-      AND NOT EXISTS (SELECT FROM "pawl".sharers s WHERE s.lock_id = l.id)
-      AND NOT EXISTS (SELECT FROM "pawl".waiters w WHERE w.lock_id = l.id)
-    LIMIT p_max_rows FOR UPDATE SKIP LOCKED));
-  GET DIAGNOSTICS v_rows = ROW_COUNT;
-  v_deleted := greatest(v_deleted, v_rows);
-
   DELETE FROM "pawl".marks WHERE ctid = ANY (ARRAY(
     SELECT m.ctid FROM "pawl".marks m WHERE m.keep_until <= v_now LIMIT p_max_rows FOR UPDATE SKIP LOCKED));
   GET DIAGNOSTICS v_rows = ROW_COUNT;
 
-  RETURN greatest(v_deleted, v_rows)::text;
+  -- The keys come last, because other calls may have to wait for their rows.
+  RETURN greatest(v_deleted, v_rows, "pawl".purge_keys(p_max_rows, v_now))::text;
 END
 $$;
 

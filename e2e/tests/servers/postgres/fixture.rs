@@ -148,6 +148,11 @@ pub(super) async fn lock_row(
     locker
 }
 
+/// The SQL that makes all keys due for the purge, and the free ones look unused for a long time.
+pub(super) const AGE_FREE_KEYS: &str = "UPDATE pawl.epochs SET floor_raised_at = '-infinity'; \
+    UPDATE pawl.locks SET purge_at = '2020-01-01', abandoned_until = '-infinity'; \
+    UPDATE pawl.locks SET expires_at = '2020-01-01' WHERE hold IS NULL;";
+
 /// The `age` that makes [`acquire_sql`] a try-lock.
 pub(super) const TRY_LOCK: &str = "NULL";
 

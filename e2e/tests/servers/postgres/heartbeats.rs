@@ -81,8 +81,8 @@ async fn renewals_write_no_lock_rows_and_holds_expire_once_renewals_stop() {
         assert_eq!(server.sql(versions), before, "{mode:?}");
 
         // Judged by the rows alone, the holds would be old enough to purge.
-        server.sql("UPDATE pawl.locks SET used_on = '2020-01-01', expires_at = '2020-01-01'");
-        assert_eq!(server.sql("SELECT pawl.purge(1000)"), ["0"]);
+        server.sql("UPDATE pawl.locks SET purge_at = '2020-01-01', expires_at = '2020-01-01'");
+        server.sql("UPDATE pawl.epochs SET floor_raised_at = 'epoch'; SELECT pawl.purge(1000)");
 
         let renewed_at = Instant::now();
         renew_once(&a, &held).await;

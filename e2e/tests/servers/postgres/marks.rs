@@ -8,7 +8,7 @@ use pawl_e2e::{
     server::postgres::{PostgresOptions, PostgresServer},
 };
 
-use super::fixture::{SCOPE, run_during_transaction, spawn_backend_at};
+use super::fixture::{AGE_FREE_KEYS, SCOPE, run_during_transaction, spawn_backend_at};
 
 #[tokio::test]
 async fn a_mark_outlives_the_row_of_its_key_and_its_newest_occurrence() {
@@ -22,7 +22,7 @@ async fn a_mark_outlives_the_row_of_its_key_and_its_newest_occurrence() {
     }
     sidecar.expect_released(&hold, token).await;
 
-    server.sql("UPDATE pawl.locks SET used_on = used_on - 2");
+    server.sql(AGE_FREE_KEYS);
     server.sql("SELECT pawl.purge(100)");
 
     assert_eq!(server.sql("SELECT count(*) FROM pawl.locks"), ["0"]);

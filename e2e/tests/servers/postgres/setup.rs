@@ -16,8 +16,8 @@ use pawl_lock::backend::{AcquireResponse, CallOutcome, ErrorCategory};
 use tokio::time::{Instant, sleep};
 
 use super::fixture::{
-    MODES, as_user, assert_locking_works, config_at, expect_acquire_error, grant_documented_rights,
-    open_backend, spawn_backend_at,
+    AGE_FREE_KEYS, MODES, as_user, assert_locking_works, config_at, expect_acquire_error,
+    grant_documented_rights, open_backend, spawn_backend_at,
 };
 
 /// In Advisory mode, the first check detects a pooler of any pool size and refuses it. Row mode
@@ -318,14 +318,14 @@ async fn the_purge_deletes_only_expired_rows() {
     assert_eq!(initial_counts, [3, 1, 1, 1, 0]);
 
     for sql in [
-        "UPDATE pawl.locks SET used_on = used_on - 2",
+        AGE_FREE_KEYS,
         "UPDATE pawl.abandoned SET keep_until = clock_timestamp()",
         "INSERT INTO pawl.heartbeats SELECT n, 1, clock_timestamp() - interval '1 hour' FROM generate_series(1, 25) n",
-        "INSERT INTO pawl.locks (id, scope, key, used_on) SELECT n, 'old', n, '2020-01-01' FROM generate_series(1, 25) n",
+        "INSERT INTO pawl.locks (id, scope, key, purge_at) SELECT n, 'old', n, '2020-01-01' FROM generate_series(1, 25) n",
         "INSERT INTO pawl.marks SELECT 'old', n, '', 'me', 1, '2020-01-01', '{}', '{}', now() + (n - 24) * interval '1 hour' FROM generate_series(1, 25) n",
-        // This key's token is ahead of the clock, so deleting its row would make the next token
+        // This key's token is above the floor, so deleting its row would make the next token
         // smaller.
-        "INSERT INTO pawl.locks (id, scope, key, used_on, token) VALUES (-1, 'old', 'ahead', '2020-01-01', 1e13::int8)",
+        "INSERT INTO pawl.locks (id, scope, key, purge_at, token) VALUES (-1, 'old', 'ahead', '2020-01-01', 1e13::int8)",
     ] {
         server.sql(sql);
     }
@@ -339,7 +339,7 @@ async fn the_purge_deletes_only_expired_rows() {
     assert_eq!(
         tables.map(count_rows),
         [2, 1, 0, 1, 1],
-        "rows that are held, waited for or ahead of the clock should remain"
+        "rows that are held, waited for or above the floor should remain"
     );
 
     let after = sidecar.expect_granted(&acquire_request("gone")).await;
