@@ -9,6 +9,7 @@
 )]
 
 use std::{
+    ffi::OsString,
     fmt::Write as _,
     fs,
     net::{IpAddr, Ipv4Addr},
@@ -57,6 +58,8 @@ pub struct PostgresOptions {
     pub max_connections: u32,
     /// Additional `postgresql.conf` settings, as pairs of name and value.
     pub settings: Vec<(&'static str, String)>,
+    /// Additional environment variables of the server.
+    pub environment: Vec<(&'static str, OsString)>,
     /// The lines of `pg_hba.conf`. The default trusts all users.
     pub hba: String,
     /// Whether to run `initdb` for a new database cluster. Otherwise the server is a copy of the
@@ -73,6 +76,7 @@ impl Default for PostgresOptions {
             address: IpAddr::V4(Ipv4Addr::LOCALHOST),
             max_connections: 200,
             settings: Vec::new(),
+            environment: Vec::new(),
             hba: "host all all all trust".to_owned(),
             is_new_cluster: false,
             tls: None,
@@ -231,7 +235,7 @@ impl PostgresServer {
                 install_command: "apt-get install postgresql",
             },
             ["-D", path_str(&data)],
-            &[],
+            &self.options.environment,
             server_user().map(|_| "postgres"),
             &self.dir.path().join("log"),
         );

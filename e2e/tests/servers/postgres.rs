@@ -2,13 +2,17 @@
 
 mod cluster;
 mod conformance;
+mod costs;
 mod fixture;
 mod heartbeats;
 mod holds;
 mod limits;
+mod listening;
 mod marks;
 mod nemesis;
 mod pause_start;
+mod polls;
+mod purge;
 mod race;
 mod recovery;
 mod roles;

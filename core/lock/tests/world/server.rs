@@ -148,6 +148,7 @@ impl ReferenceLock {
             lock_delay,
             owner: _,
             may_idle,
+            may_reuse: _,
         } = request;
         let expires_at = now.saturating_add(ttl.as_duration());
 

@@ -9,11 +9,13 @@ use pawl_backends::{
 use pawl_e2e::{
     harness::{BackendHandle, acquire_request, wait_for},
     server::postgres::{self, PostgresServer},
+    sidecar::SidecarProcess,
 };
 use pawl_lock::{
     BackendError, Key,
     backend::{CallOutcome, ErrorCategory, RenewResponse},
 };
+use serde_json::json;
 
 pub(super) mod holders;
 
@@ -71,6 +73,35 @@ pub(super) fn spawn_backend_with_long_timeouts(
     let mut config = config_at(&server.url(), mode);
     config.ttl = config.max_ttl;
     spawn_backend(config)
+}
+
+/// Starts a sidecar process with the default times, and waits until it has granted a lock.
+pub(super) async fn start_sidecar(url: &str, mode: PostgresMode) -> SidecarProcess {
+    let url = url.replace("postgres://", "postgres://postgres@");
+    let sidecar = SidecarProcess::start(&json!({
+        "backend": { "postgres": { "url": url, "mode": format!("{mode:?}") } },
+        "acquire": { "wait": "1h", "maxWait": "1h" },
+        "lease": { "idle": "1h" },
+    }))
+    .await;
+
+    let path = SidecarProcess::lock_path(&format!("warm-up/{}", sidecar.pid()));
+    let mut caller = sidecar.connect().await.unwrap();
+    caller.acquire_and_release(&path, "").await.unwrap();
+    sidecar
+}
+
+/// Runs SQL whose last row is a number, and returns that number.
+pub(super) fn select_number(server: &PostgresServer, sql: &str) -> u64 {
+    server.sql(sql).last().unwrap().parse().unwrap()
+}
+
+/// Waits until the server has exactly `count` queue entries.
+pub(super) async fn wait_for_waiters(server: &PostgresServer, count: u64) {
+    let waiters = "SELECT count(*) FROM pawl.waiters WHERE keep_until > clock_timestamp()";
+    wait_for(&format!("exactly {count} waiters"))
+        .until(async || select_number(server, waiters) == count)
+        .await;
 }
 
 /// Asserts that a key can be acquired, renewed and released with this configuration, and that it
@@ -149,7 +180,7 @@ pub(super) async fn lock_row(
 }
 
 /// The SQL that makes all keys due for the purge, and the free ones look unused for a long time.
-pub(super) const AGE_FREE_KEYS: &str = "UPDATE pawl.epochs SET floor_raised_at = '-infinity'; \
+pub(super) const AGE_FREE_KEYS: &str = "UPDATE pawl.epochs SET floor_raised_at = 'epoch'; \
     UPDATE pawl.locks SET purge_at = '2020-01-01', abandoned_until = '-infinity'; \
     UPDATE pawl.locks SET expires_at = '2020-01-01' WHERE hold IS NULL;";
 
