@@ -1,23 +1,23 @@
-//! Background maintenance: keeps the connections open, purges expired rows, and records the
-//! policy's maximum ttl at the server.
+//! Background maintenance: keeps the connections open, stops listening when no hint is needed,
+//! purges expired rows, and records the policy's maximum ttl at the server.
 
 use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
 use pawl_lock::backend::EventHandler;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 use tokio_postgres::types::Type;
 
-use super::{PostgresBackend, PostgresMode, advisory::mirror_holds, calls::SqlCall};
+use super::{
+    PostgresBackend, PostgresMode, advisory::mirror_holds, calls::SqlCall, listener::LINGER,
+};
 use crate::sink::EventSubscription;
 
 /// How often expired rows are deleted.
 const PURGE_INTERVAL: Duration = Duration::from_mins(1);
-/// The maximum number of rows that one purge deletes from each table.
+/// The maximum number of rows that one purge handles in each table. It exceeds the number of keys
+/// that a sidecar can create in the same round trips.
 const MAX_PURGED_ROWS: i64 = 500;
-
-/// The shorter interval between purges while there are more rows to delete.
-const BACKLOG_PURGE_INTERVAL: Duration = Duration::from_secs(1);
 
 impl PostgresBackend {
     /// Runs all background tasks of the backend. Never returns, and is safe to cancel at any time.
@@ -38,7 +38,18 @@ impl PostgresBackend {
         };
 
         let connections = join_all(self.holds.iter().map(|client| client.manager.maintain()));
-        tokio::join!(connections, mirror, self.purge_loop());
+        tokio::join!(connections, mirror, self.unlisten_loop(), self.purge_loop());
+    }
+
+    async fn unlisten_loop(&self) {
+        loop {
+            sleep(LINGER).await;
+
+            for client in &self.holds {
+                let listener = &client.manager.dialer().listener;
+                listener.deactivate_if_unused(|| self.context.own_holds.has_reusable_hold());
+            }
+        }
     }
 
     async fn purge_loop(&self) {
@@ -68,9 +79,11 @@ impl PostgresBackend {
             });
             let purged = timeout(PURGE_INTERVAL, purged).await;
 
+            // Any pause would limit the rate at which keys can be deleted, but not the rate at
+            // which they are created. Other calls get their turn between two purges.
             let has_more = matches!(purged, Ok(Ok(deleted)) if deleted.response >= MAX_PURGED_ROWS);
             delay = if has_more {
-                BACKLOG_PURGE_INTERVAL
+                Duration::ZERO
             } else {
                 PURGE_INTERVAL
             };

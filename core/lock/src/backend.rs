@@ -178,6 +178,9 @@ pub struct AcquireRequest {
     /// Whether the sidecar may retain the hold without a lease. Other sidecars see this as
     /// [`Holder::may_be_idle`].
     pub may_idle: bool,
+    /// Whether the sidecar expects the hold to serve further leases, and so has to learn of remote
+    /// waiters at once. See [`BackendProfile::notifies_every_holder`].
+    pub may_reuse: bool,
 }
 
 /// An attempt's entry in the backend's queue for a key.
@@ -237,6 +240,9 @@ pub struct BusyInfo {
     /// The longest time worth waiting before a retry, if known. This is typically the holder's
     /// remaining ttl or the remaining lock delay.
     pub retry_in: Option<Duration>,
+    /// Set if the backend has saved a write by not refreshing the attempt's queue entry. The next
+    /// acquire is then due at the latest this long after the start of this one.
+    pub refresh_in: Option<Duration>,
 }
 
 impl BusyInfo {
@@ -247,6 +253,7 @@ impl BusyInfo {
             holder: None,
             ahead: None,
             retry_in: None,
+            refresh_in: None,
         }
     }
 }

@@ -22,6 +22,9 @@ pub struct BackendProfile {
     /// How often a waiting slot repeats its acquire, before jitter. Backend events normally wake a
     /// waiter sooner, so this matters only if an event was lost.
     pub poll_interval: Duration,
+    /// The interval at which the first waiter starts to poll while the backend delivers no hints.
+    /// `None` if requests are too expensive to poll more often than `poll_interval`.
+    pub min_poll_interval: Option<Duration>,
     /// The limit up to which the poll interval grows for long waits with a long ttl, if it does.
     pub max_poll_interval: Option<Duration>,
     /// How the holds of a dead sidecar expire.
@@ -29,6 +32,9 @@ pub struct BackendProfile {
     /// Whether a sidecar may retain an idle hold. This requires the backend to show other sidecars
     /// that the hold may be idle.
     pub supports_retention: bool,
+    /// Whether the backend's hints about remote waiters, if it has any, go to every holder.
+    /// Otherwise they need [`may_reuse`](crate::backend::AcquireRequest::may_reuse).
+    pub notifies_every_holder: bool,
     /// How many renewals of one policy may be in flight. Further ones wait in the sidecar.
     pub max_renewals: usize,
     /// How many calls of each other kind, such as acquires or releases, may be in flight.
@@ -75,9 +81,11 @@ impl BackendProfile {
         has_queue: true,
         min_ttl: Ttl::MIN,
         poll_interval: DEFAULT_POLL_INTERVAL,
+        min_poll_interval: Some(Duration::from_millis(4)),
         max_poll_interval: None,
         expiry: ExpiryMode::Ttl,
         supports_retention: true,
+        notifies_every_holder: true,
         // Renewals are sent in batches of about a hundred.
         max_renewals: 1024,
         max_calls: 128,
@@ -108,6 +116,8 @@ impl BackendProfile {
         name: "postgres",
         class: SafetyClass::Safe,
         exception: "its clock is stepped ahead, or a former primary is not shut off",
+        // The server wakes every listener for each notification, so few sidecars should listen.
+        notifies_every_holder: false,
         // A renewal that writes its row is expensive, and every later call waits behind it.
         max_renewals: 256,
         ..Self::REDIS
@@ -122,6 +132,7 @@ impl BackendProfile {
         expiry: ExpiryMode::Observed,
         // After a reconnect every record is read, which needs large batches.
         max_renewals: 1024,
+        notifies_every_holder: true,
         ..Self::POSTGRES
     };
 
@@ -141,12 +152,15 @@ impl BackendProfile {
         name: "kubernetes",
         min_ttl: Ttl::nearest(Duration::from_secs(5)),
         poll_interval: Duration::from_secs(5),
+        // Polls would use up the rate limit that they share with new attempts.
+        min_poll_interval: None,
         expiry: ExpiryMode::Observed,
         supports_retention: false,
         // Each call in flight needs a connection of its own.
         max_renewals: 32,
         max_calls: 32,
         exception: "its Lease is edited or deleted, or a backup is restored",
+        notifies_every_holder: true,
         ..Self::POSTGRES
     };
 

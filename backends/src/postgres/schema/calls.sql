@@ -14,35 +14,50 @@
 -- The fast path: grants an exclusive hold if the key is free and uncontended. Otherwise it returns
 -- null, and acquire_any decides.
 --
--- It consists of a single statement, because each additional one would cost as much as the row
--- update itself. The conditions on the key are in the ON CONFLICT clause, which locks the existing
--- row and reads its latest version. The hold's ttl counts from before any wait for that row.
+-- The grant is a single statement, because each additional one would cost as much as the row update
+-- itself. The conditions on the key are in the ON CONFLICT clause, which locks the existing row and
+-- reads its latest version. The hold's ttl counts from before any wait for that row.
 --
 -- The epoch is read as in enter_epoch. The fast path is disabled for an hour after a promotion or a
 -- restore, because the recovery pause may then depend on the caller's maximum ttl (see lost_until).
+-- It also needs READ COMMITTED, to see the floor of a concurrent purge. At the stricter levels,
+-- which only occur behind a pooler, acquire_any fails if it meets such a purge.
 CREATE OR REPLACE FUNCTION "pawl".acquire_free(
   p_scope text, p_key text, p_hold uuid, p_ttl_ms bigint, p_idle boolean, p_owner text, p_channel text, p_not_after_us bigint
 ) RETURNS text LANGUAGE plpgsql AS $$
 DECLARE
   v_now CONSTANT timestamptz := clock_timestamp();
   v_now_us CONSTANT bigint := "pawl".microseconds(v_now);
-  v_response text;
+  v_token bigint;
+  v_before bigint;
 BEGIN
   INSERT INTO "pawl".locks AS l (id, scope, key, token, epoch, hold, owner, channel, since, expires_at, may_idle)
-  SELECT "pawl".hash_key(p_scope, p_key), p_scope, p_key, "pawl".next_token(0, 1, e.number, v_now_us), e.number, p_hold,
-         p_owner, p_channel, v_now, v_now + p_ttl_ms * interval '1 millisecond', p_idle
+  SELECT "pawl".hash_key(p_scope, p_key), p_scope, p_key, "pawl".next_token(0, 1, e.number, e.token_floor, v_now_us), e.number,
+         p_hold, p_owner, p_channel, v_now, v_now + p_ttl_ms * interval '1 millisecond', p_idle
   FROM "pawl".epochs e
   WHERE e.canary = (SELECT m.xmin FROM "pawl".canaries m WHERE m.system = current_setting('pawl.system', true) LIMIT 1)
     AND e.paused_until <= v_now AND e.replaced_at <= v_now - interval '61 minutes' AND e.served_ms >= p_ttl_ms
-    AND v_now_us <= p_not_after_us
+    AND v_now_us <= p_not_after_us AND current_setting('transaction_isolation') = 'read committed'
   ON CONFLICT (id) DO UPDATE
-  SET token = "pawl".next_token(l.token, l.epoch, excluded.epoch, v_now_us), token_before = l.token, epoch = excluded.epoch,
-      hold = excluded.hold, owner = excluded.owner, channel = excluded.channel, since = excluded.since,
-      expires_at = excluded.expires_at, may_idle = excluded.may_idle, vacancy = NULL, used_on = excluded.used_on
+  SET token = greatest("pawl".next_token(l.token, l.epoch, excluded.epoch, 0, v_now_us), excluded.token), token_before = l.token,
+      epoch = excluded.epoch, hold = excluded.hold, owner = excluded.owner, channel = excluded.channel, since = excluded.since,
+      expires_at = excluded.expires_at, may_idle = excluded.may_idle, vacancy = NULL
   WHERE l.hold IS NULL AND l.heartbeat IS NULL AND NOT l.has_others AND l.abandoned_until <= excluded.since
     AND l.key = excluded.key AND l.scope = excluded.scope
-  RETURNING format('{"token":%s,"before":%s,"now_us":%s}', l.token, coalesce(l.token_before, 0), v_now_us) INTO v_response;
-  RETURN v_response;
+  RETURNING l.token, coalesce(l.token_before, 0) INTO v_token, v_before;
+  IF NOT FOUND THEN
+    RETURN NULL;
+  END IF;
+
+  -- The row had no token, so read the floor again (see next_token).
+  IF v_before = 0 THEN
+    IF v_token <= (SELECT e.token_floor FROM "pawl".epochs e) THEN
+      UPDATE "pawl".locks l SET token = (SELECT e.token_floor + 1 FROM "pawl".epochs e)
+      WHERE l.id = "pawl".hash_key(p_scope, p_key) RETURNING l.token INTO v_token;
+    END IF;
+  END IF;
+
+  RETURN format('{"token":%s,"before":%s,"now_us":%s}', v_token, v_before, v_now_us);
 END
 $$;
 
@@ -59,7 +74,7 @@ DECLARE
 BEGIN
   UPDATE "pawl".locks l
   SET hold = CASE WHEN "pawl".ends_at(l.expires_at, l.heartbeat) <= v_now THEN l.hold END,
-      expires_at = "pawl".ends_at(l.expires_at, l.heartbeat), heartbeat = NULL
+      expires_at = least("pawl".ends_at(l.expires_at, l.heartbeat), v_now), heartbeat = NULL
   WHERE l.id = p_id AND l.hold = p_hold AND l.token = coalesce(p_token, l.token) RETURNING l.hold IS NULL INTO v_was_owner;
   IF FOUND THEN
     RETURN v_was_owner;
@@ -103,6 +118,7 @@ DECLARE
   v_has_sharers boolean := false;
   v_has_waiters boolean := false;
   v_has_expired boolean;
+  v_ahead bigint := 0;
 BEGIN
   IF v_lock.key <> p_key OR v_lock.scope <> p_scope THEN
     RETURN '{"error":"collision"}';
@@ -139,11 +155,11 @@ BEGIN
   END IF;
 
   IF v_lock.has_others THEN
-    -- Expired queue entries may be deleted concurrently.
     SELECT min(w.since) FILTER (WHERE w.hold = p_hold AND w.keep_until > v_now),
            coalesce(bool_or(w.hold <> p_hold AND w.keep_until > v_now), false), bool_or(w.keep_until <= v_now),
            EXISTS (SELECT FROM "pawl".sharers s WHERE s.lock_id = v_lock.id)
-    INTO v_kept, v_has_waiters, v_has_expired, v_has_sharers FROM "pawl".waiters w WHERE w.lock_id = v_lock.id;
+    INTO v_kept, v_has_waiters, v_has_expired, v_has_sharers
+    FROM "pawl".waiters w WHERE w.lock_id = v_lock.id AND w.hold IS NOT NULL;
   END IF;
 
   IF v_has_sharers AND v_token IS NULL THEN
@@ -185,29 +201,28 @@ BEGIN
   -- delay makes the reported age too low.
   v_since := least(v_kept, v_since);
   IF v_has_expired THEN
-    DELETE FROM "pawl".waiters w WHERE w.lock_id = v_lock.id AND w.keep_until <= v_now;
+    PERFORM "pawl".dequeue(v_lock.id, NULL, v_now);
   END IF;
-  IF v_has_waiters AND v_until IS NULL AND (p_fifo OR p_shared) THEN
-    v_reason := 'reserved';
-    SELECT min(w.keep_until) INTO v_until FROM "pawl".waiters w
-    WHERE w.lock_id = v_lock.id AND w.hold <> p_hold AND NOT (w.is_shared AND p_shared) AND (w.since, w.hold) < (v_since, p_hold);
+  IF v_has_waiters THEN
+    SELECT a.total, coalesce(v_reason, 'reserved'), coalesce(v_until, a.reserved_until) INTO v_ahead, v_reason, v_until
+    FROM "pawl".entries_ahead(v_lock.id, p_hold, p_shared, p_fifo, v_since, v_now) a;
   END IF;
 
   -- v_until is now the time at which the attempt stops being blocked, or null if it can be granted.
   -- Remove its queue entry if it is granted or no longer waits.
   IF v_kept IS NOT NULL AND (v_until IS NULL OR p_age_ms IS NULL) THEN
-    DELETE FROM "pawl".waiters w WHERE w.lock_id = v_lock.id AND w.hold = p_hold;
+    PERFORM "pawl".dequeue(v_lock.id, p_hold, v_now);
   END IF;
   IF v_until IS NULL THEN
-    v_token := "pawl".next_token(v_lock.token, v_lock.epoch, v_epoch.number, v_now_us);
+    v_token := "pawl".next_token(v_lock.token, v_lock.epoch, v_epoch.number, (SELECT e.token_floor FROM "pawl".epochs e), v_now_us);
 
     IF v_has_sharers THEN
       DELETE FROM "pawl".sharers s WHERE s.lock_id = v_lock.id AND s.expires_at <= v_now;
     END IF;
     UPDATE "pawl".locks l
     SET token = v_token, token_before = l.token, epoch = v_epoch.number, hold = CASE WHEN NOT p_shared THEN p_hold END,
-        owner = p_owner, channel = p_channel, since = v_now, expires_at = v_expires_at, heartbeat = NULL, may_idle = p_idle,
-        vacancy = NULL, has_others = p_shared OR v_has_waiters, used_on = (v_now AT TIME ZONE 'UTC')::date
+        owner = p_owner, channel = p_channel, since = v_now, expires_at = CASE WHEN p_shared THEN v_now ELSE v_expires_at END,
+        heartbeat = NULL, may_idle = p_idle, vacancy = NULL, has_others = p_shared OR v_has_waiters
     WHERE l.id = v_lock.id;
 
     IF p_shared THEN
@@ -221,11 +236,7 @@ BEGIN
 
   -- The key is busy. Create or refresh the queue entry if the attempt waits.
   IF p_age_ms IS NOT NULL THEN
-    UPDATE "pawl".locks l SET has_others = true WHERE l.id = v_lock.id AND NOT l.has_others;
-    INSERT INTO "pawl".waiters (lock_id, hold, is_shared, channel, since, keep_until)
-    VALUES (v_lock.id, p_hold, p_shared, p_channel, v_since, v_now + p_keep_ms * c_ms)
-    ON CONFLICT (lock_id, hold) DO UPDATE
-    SET is_shared = excluded.is_shared, channel = excluded.channel, since = excluded.since, keep_until = excluded.keep_until;
+    PERFORM "pawl".enqueue(v_lock, p_hold, p_shared, p_channel, v_since, v_now + p_keep_ms * c_ms);
     IF v_kept IS NULL AND v_holder.hold IS NOT NULL THEN
       PERFORM "pawl".notify_holders(v_lock, p_shared, p_age_ms, p_channel, v_now);
     END IF;
@@ -238,9 +249,7 @@ BEGIN
     'holder', "pawl".holder(v_holder.owner, v_holder.hold IS DISTINCT FROM v_lock.hold, v_holder.token, v_now - v_holder.since,
                             v_holder.expires_at - v_now, coalesce(v_holder.hold = v_lock.hold AND v_lock.may_idle, false),
                             v_holder_reason),
-    'ahead', (SELECT count(*) FROM "pawl".waiters w
-              WHERE w.lock_id = v_lock.id AND w.hold <> p_hold AND (w.since, w.hold) < (v_since, p_hold)),
-    'retry_ms', "pawl".milliseconds(v_until - v_now), 'now_us', v_now_us)::text;
+    'ahead', v_ahead, 'retry_ms', "pawl".milliseconds(v_until - v_now), 'now_us', v_now_us)::text;
 END
 $$;
 
@@ -281,7 +290,7 @@ DECLARE
   v_was_owner boolean := true;
 BEGIN
   -- The common case: an exclusive hold that is valid without its heartbeat.
-  UPDATE "pawl".locks l SET hold = NULL, heartbeat = NULL
+  UPDATE "pawl".locks l SET hold = NULL, heartbeat = NULL, expires_at = clock_timestamp()
   WHERE l.id = v_id AND l.hold = p_hold AND l.token = p_token AND l.expires_at > clock_timestamp()
   RETURNING l.has_others INTO v_has_others;
 
@@ -441,14 +450,12 @@ DECLARE
 BEGIN
   -- Update the row, so that a call with an older snapshot (under REPEATABLE READ) fails instead of
   -- missing these changes.
-  UPDATE "pawl".locks l
-  SET used_on = (v_now AT TIME ZONE 'UTC')::date, abandoned_until = greatest(l.abandoned_until, v_keep_until)
-  WHERE l.id = v_lock.id;
+  UPDATE "pawl".locks l SET abandoned_until = greatest(l.abandoned_until, v_keep_until) WHERE l.id = v_lock.id;
 
   INSERT INTO "pawl".abandoned (hold, keep_until) VALUES (p_hold, v_keep_until)
   ON CONFLICT (hold) DO UPDATE SET keep_until = excluded.keep_until;
 
-  DELETE FROM "pawl".waiters w WHERE w.lock_id = v_lock.id AND w.hold = p_hold;
+  PERFORM "pawl".dequeue(v_lock.id, p_hold, v_now);
   PERFORM "pawl".release_hold(v_lock.id, p_hold, NULL);
   PERFORM "pawl".wake(v_lock.id, v_now);
   RETURN 'null';
@@ -458,14 +465,14 @@ $$;
 -- Extends the heartbeat p_id, and with it all of its holds. If that heartbeat has expired, is
 -- stopped, or has a locked row, this starts the new heartbeat p_next instead, which has no holds.
 --
--- Returns [the id of the live heartbeat, the ids of its holds that have waiters]. The list is null
--- if it would not fit into the server's send buffer. The server would otherwise start sending it
--- before the commit, and could block on a stopped sidecar with the row still locked.
+-- Returns [the id of the live heartbeat, the result of wanted_holds]. The latter is null if it
+-- would not fit into the server's send buffer. The server would otherwise start sending it before
+-- the commit, and could block on a stopped sidecar with the row still locked.
 CREATE OR REPLACE FUNCTION "pawl".beat(p_id bigint, p_next bigint, p_ttl_ms bigint) RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
   v_epoch CONSTANT "pawl".epochs := "pawl".enter_epoch(p_ttl_ms);
-  v_wanted text[];
+  v_wanted json;
   v_until CONSTANT timestamptz := clock_timestamp() + p_ttl_ms * interval '1 millisecond';
 BEGIN
   UPDATE "pawl".heartbeats p SET expires_at = greatest(p.expires_at, v_until)
@@ -473,17 +480,11 @@ BEGIN
     AND NOT p.is_stopped AND p.epoch = v_epoch.number AND p.expires_at > clock_timestamp();
   IF NOT FOUND THEN
     INSERT INTO "pawl".heartbeats (id, epoch, expires_at) VALUES (p_next, v_epoch.number, v_until) ON CONFLICT (id) DO NOTHING;
-    RETURN json_build_array(p_next, '[]'::json)::text;
+    RETURN json_build_array(p_next, '{}'::json)::text;
   END IF;
 
-  -- Use one subquery for each key that has waiters, because the planner might otherwise scan all
-  -- keys.
-  v_wanted := array_remove(ARRAY(
-    SELECT (SELECT replace(l.hold::text, '-', '') FROM "pawl".locks l WHERE l.id = w.lock_id AND l.heartbeat = p_id)
-    FROM "pawl".waiters w GROUP BY w.lock_id
-  ), NULL);
-
-  RETURN json_build_array(p_id, CASE WHEN cardinality(v_wanted) <= 200 THEN v_wanted END)::text;
+  v_wanted := "pawl".wanted_holds(p_id, clock_timestamp());
+  RETURN json_build_array(p_id, CASE WHEN length(v_wanted::text) <= 7800 THEN v_wanted END)::text;
 END
 $$;
 
@@ -539,10 +540,17 @@ BEGIN
       CONTINUE;
     END IF;
 
+    -- Let the next beat find the waiters that queued before the hold had this heartbeat.
+    IF v_has_others AND v_heartbeat IS NOT NULL THEN
+      UPDATE "pawl".waiters w SET heartbeat = v_heartbeat
+      WHERE w.lock_id = r.id AND w.keep_until > v_now AND w.heartbeat IS DISTINCT FROM v_heartbeat;
+    END IF;
+
     v_token := NULL;
     IF r.fresh THEN
       UPDATE "pawl".locks l
-      SET token = "pawl".next_token(l.token, l.epoch, v_epoch.number, "pawl".microseconds(v_now)), epoch = v_epoch.number
+      SET token = "pawl".next_token(l.token, l.epoch, v_epoch.number, v_epoch.token_floor, "pawl".microseconds(v_now)),
+          epoch = v_epoch.number
       WHERE l.id = r.id RETURNING l.token INTO v_token;
       UPDATE "pawl".sharers s SET token = v_token WHERE s.lock_id = r.id AND s.hold = r.hold;
     END IF;

@@ -248,6 +248,8 @@ pub(crate) fn slot_config(lock_delay: Duration) -> SlotConfig {
             factor: 2,
             is_jittered: true,
         },
+        min_poll_interval: None,
+        must_announce_reuse: false,
         max_poll_interval: None,
         poll_interval: Duration::from_secs(1),
         call_timeout: Duration::from_secs(2),

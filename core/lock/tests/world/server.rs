@@ -148,6 +148,7 @@ impl ReferenceLock {
             lock_delay,
             owner: _,
             may_idle,
+            may_reuse: _,
         } = request;
         let expires_at = now.saturating_add(ttl.as_duration());
 
@@ -234,6 +235,7 @@ impl ReferenceLock {
             .values()
             .filter(|other| !other.mode.is_compatible(*mode));
         AcquireResponse::Busy(BusyInfo {
+            refresh_in: None,
             reason: if is_held {
                 BusyReason::Held
             } else if now < self.lock_delay_until {
