@@ -121,7 +121,17 @@ async fn a_revision_cached_before_a_restore_is_not_trusted() {
     for is_idle in [true, false] {
         let server = EtcdServer::start();
         let mut b = spawn_backend_at(server.url());
-        b.backend.check().await.unwrap();
+        // The first sweep writes its record when it starts and when it ends. After the backup,
+        // those writes would make the revisions differ, and so reveal the restore.
+        wait_for("the first sweep to end")
+            .until(async || {
+                let range = json!({"key": BASE64_STANDARD.encode("pawl/sweep/=faults")});
+                let response = server.call("kv/range", &range).await;
+                let value = response["kvs"][0]["value"].as_str().unwrap_or_default();
+                let record = BASE64_STANDARD.decode(value).unwrap();
+                String::from_utf8_lossy(&record).contains(r#""isRunning":false"#)
+            })
+            .await;
         tokio::task::block_in_place(|| server.back_up());
 
         // The acquire and the release are two writes.
@@ -142,15 +152,8 @@ async fn a_revision_cached_before_a_restore_is_not_trusted() {
         a.abandon(&hold).await;
         a.expect_granted(&attempt_with_ttl_secs(30)).await;
 
-        // If the first sweep of `b` came after the backup, its writes make the revisions differ.
-        // The backend then notices the restore, and pauses.
-        let try_lock = async || match b.backend.acquire(&attempt_with_ttl_secs(30)).await {
-            Err(error) if error.recovers_at().is_some() => Ok(None),
-            result => result.map(Some),
-        };
-        if let Some(acquired) = wait_for("an acquire to succeed").until_ok(try_lock).await {
-            assert_busy(acquired);
-        }
+        let try_lock = async || b.backend.acquire(&attempt_with_ttl_secs(30)).await;
+        assert_busy(wait_for("an acquire to succeed").until_ok(try_lock).await);
     }
 }
 
