@@ -7,8 +7,8 @@
 //!
 //! # Rules
 //! * A write may be based on a record of any age, because it compares the version. A response that
-//!   involves no write must be based on a record that was read during the same call. Otherwise a
-//!   stale record could make a free key look busy.
+//!   involves no write must be based on a record that was read during the same call, or whose
+//!   version was. Otherwise a stale record could make a free key look busy.
 //! * The owner of a claim counts its lifetime from before the write was sent. Other processes count
 //!   from when they first see the claim.
 //! * From its first renewal on, a hold is extended by this process's
@@ -172,7 +172,7 @@ impl<S: Store> CasBackend<S> {
                 }
                 // A response without a write must not rely on a cached record.
                 UpdateDecision::NoWrite(_) => {
-                    snapshot = self.read_snapshot(key, &name).await?;
+                    snapshot = self.revalidate(key, &name, snapshot).await?;
                     is_fresh = true;
                 }
                 UpdateDecision::Write {
@@ -221,6 +221,29 @@ impl<S: Store> CasBackend<S> {
             ErrorCategory::Unavailable,
             message,
         ))
+    }
+
+    /// Like [`Self::read_snapshot`], but does not transfer a large record that still equals
+    /// `cached`. Otherwise the traffic of polling would grow with the square of the queue's length.
+    async fn revalidate(
+        &self,
+        key: &Key,
+        name: &RecordName,
+        cached: Option<RecordSnapshot>,
+    ) -> Result<Option<RecordSnapshot>, BackendError> {
+        if let Some(RecordSnapshot { record, version }) = &cached
+            && record.claims.len() >= S::LARGE_RECORD_CLAIMS
+        {
+            let sent_at = self.now();
+            let confirmed = self.store.confirm_version(name, version).await;
+            if confirmed.map_err(|error| error.with_outcome(CallOutcome::NotApplied))? {
+                self.local
+                    .store_snapshot(key, cached.clone(), self.now(), sent_at);
+                return Ok(cached);
+            }
+        }
+
+        self.read_snapshot(key, name).await
     }
 
     /// Reads a key's record from the store and caches it.

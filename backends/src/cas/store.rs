@@ -205,7 +205,7 @@ pub trait StoreWatcher: Sync {
 /// records of one [`Scope`], and the `cas` module builds a [`pawl_lock::Backend`] on top of that.
 ///
 /// # Contract
-/// * [`Store::read`] is linearizable.
+/// * [`Store::read`] and [`Store::confirm_version`] are linearizable.
 /// * A write that got no response may still take effect later, but only on the version that it
 ///   expected.
 /// * A record's version does not recur within an hour, even if the record is deleted in between. If
@@ -272,6 +272,10 @@ pub trait Store: Send + Sync + 'static {
     /// Whether to read an uncached record before writing it, because a rejected write is expensive.
     const READS_FIRST: bool = false;
 
+    /// The number of claims from which [`Store::confirm_version`] is tried before a read. That
+    /// costs a further round trip if the cached record is outdated.
+    const LARGE_RECORD_CLAIMS: usize = 5;
+
     /// Returns the target interval between writes that refresh the queue entries of one record,
     /// however many waiters it has.
     fn queue_write_interval(&self) -> Duration {
@@ -320,6 +324,17 @@ pub trait Store: Send + Sync + 'static {
         &self,
         name: &RecordName,
     ) -> impl Future<Output = Result<Option<StoredRecord>, BackendError>> + Send;
+
+    /// Returns true if the record still has this version, without transferring its value. A store
+    /// that has no such request returns false.
+    fn confirm_version(
+        &self,
+        name: &RecordName,
+        version: &RecordVersion,
+    ) -> impl Future<Output = Result<bool, BackendError>> + Send {
+        let _ = (name, version);
+        std::future::ready(Ok(false))
+    }
 
     /// Writes a record if it still has the expected version. A conflict is a [`WriteResult`], not
     /// an error.

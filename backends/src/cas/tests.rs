@@ -43,6 +43,7 @@ mod history;
 mod plan;
 mod scenarios;
 mod sidecar;
+mod standbys;
 mod sweeps;
 mod world;
 

@@ -15,7 +15,7 @@
 //! sent the write (see [`crate::observation`]). Once a hold has been renewed, it refers to its
 //! process's [heartbeat], and lasts as long as that keeps beating.
 //!
-//! The wall times in a record come from the server's clock. They are used to order the queue, and
+//! The wall times in a record come from the server's clock. They are used to manage the queue, and
 //! to find unused records in a sweep. Marks and `minHold` also need the local wall clock to agree
 //! (see [`WallClockBounds`]). The safety of leases and the order of tokens depend on neither.
 //!
@@ -143,6 +143,10 @@ pub struct Claim {
         skip_serializing_if = "codec::is_default"
     )]
     pub busy_entry_ttl: Duration,
+    /// Until when the waiters ahead refresh this queue entry along with their own, in milliseconds
+    /// since the Unix epoch. A hold never has this.
+    #[serde(default, skip_serializing_if = "codec::is_default")]
+    refreshable_until_ms: Option<i64>,
     /// The lock delay of the claim's policy, for which a sweep keeps the hold after it has expired.
     #[serde(
         rename = "lockDelayMs",
@@ -287,6 +291,7 @@ impl Claim {
                 .map_or(Duration::ZERO, |entry| entry.ttl),
             revision: 0,
             busy_entry_ttl: Duration::ZERO,
+            refreshable_until_ms: None,
             lock_delay: request.lock_delay,
             may_idle: request.may_idle,
             vacancy: None,

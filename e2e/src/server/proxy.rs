@@ -67,6 +67,7 @@ struct ProxyState {
     /// How often [`ProxyFault::DelayExisting`] has been set. Used like `stall_count`.
     delay_count: AtomicUsize,
     accepted: AtomicUsize,
+    forwarded_bytes: AtomicUsize,
     /// Notified to close all open connections.
     close: Notify,
     /// Notified when the fault changes.
@@ -91,6 +92,7 @@ impl TcpProxy {
             stall_count: AtomicUsize::new(0),
             delay_count: AtomicUsize::new(0),
             accepted: AtomicUsize::new(0),
+            forwarded_bytes: AtomicUsize::new(0),
             close: Notify::new(),
             fault_changed: Notify::new(),
             port_rewrites: OnceLock::new(),
@@ -114,6 +116,11 @@ impl TcpProxy {
     /// The number of connections accepted so far.
     pub fn accepted_count(&self) -> usize {
         self.shared.accepted.load(Ordering::Relaxed)
+    }
+
+    /// The number of bytes forwarded so far, in both directions.
+    pub fn forwarded_bytes(&self) -> usize {
+        self.shared.forwarded_bytes.load(Ordering::Relaxed)
     }
 
     /// Rewrites port numbers in responses, given pairs of a port and its replacement.
@@ -244,6 +251,7 @@ async fn forward(
         if is_response && let Some(ports) = shared.port_rewrites.get() {
             replace_ports(&mut buffer[..count], ports);
         }
+        shared.forwarded_bytes.fetch_add(count, Ordering::Relaxed);
         if to.write_all(&buffer[..count]).await.is_err() {
             return;
         }

@@ -10,6 +10,7 @@ pub(crate) mod private_sidecars;
 pub(crate) mod race;
 pub(crate) mod shared_keys;
 mod shared_servers;
+pub(crate) mod standbys;
 
 /// Defines a test for each scenario, on a backend of [`shared_servers`].
 macro_rules! scenario_tests {

@@ -12,5 +12,6 @@ mod race;
 mod renewals;
 mod sessions;
 mod sidecars;
+mod standbys;
 mod state;
 mod tls;

@@ -347,6 +347,22 @@ impl Store for EtcdStore {
             .map(|kv| session.to_stored_record(kv)))
     }
 
+    async fn confirm_version(
+        &self,
+        name: &RecordName,
+        version: &RecordVersion,
+    ) -> Result<bool, BackendError> {
+        let session = self.session().await?;
+        let request = RangeRequest {
+            keys_only: true,
+            ..RangeRequest::for_key(keys::record_key(&self.config.scope, name))
+        };
+
+        let response = self.read_range(&session.connection, request).await?;
+        let current = response.kvs.first();
+        Ok(current.is_some_and(|kv| session.version(kv.mod_revision) == *version))
+    }
+
     async fn write(&self, write: ConditionalWrite<'_>) -> Result<WriteResult, BackendError> {
         let session = self.session().await?;
         if write.is_grant {

@@ -233,6 +233,29 @@ impl Store for ZookeeperStore {
         self.read_after(&session, ZookeeperOp::Sync, name).await
     }
 
+    async fn confirm_version(
+        &self,
+        name: &RecordName,
+        version: &RecordVersion,
+    ) -> Result<bool, BackendError> {
+        let session = self.connections.connection().await?;
+        let path = self.record_path(name);
+
+        // A node's version restarts after a deletion, which only the scope's node reveals.
+        let ops = vec![
+            ZookeeperOp::Sync(path.clone()),
+            ZookeeperOp::GetVersion(path),
+            ZookeeperOp::GetData(self.scope_path()),
+        ];
+        let mut replies = self.call(&session, ops).await?;
+        let scope_node = self.update_scope_node(&session, replies.pop())?;
+
+        let Some(Ok(OpReply::Version(current))) = replies.pop() else {
+            return Ok(false);
+        };
+        Ok(session.record_version(scope_node, current) == *version)
+    }
+
     async fn write(&self, write: ConditionalWrite<'_>) -> Result<WriteResult, BackendError> {
         let session = self.connections.connection().await?;
         let scope_node = session.scope_node();

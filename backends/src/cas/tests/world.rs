@@ -85,6 +85,8 @@ pub(super) struct World {
     pub(super) flaw: Flaw,
     /// Whether messages are currently being lost, delayed or duplicated.
     pub(super) is_faulty: AtomicBool,
+    /// Whether the watches report nothing, without failing.
+    pub(super) loses_all_events: AtomicBool,
     pub(super) queue_write_interval: Mutex<Duration>,
     /// The first violation that the store or a sidecar has reported.
     violation: Mutex<Option<String>>,
@@ -141,6 +143,7 @@ impl World {
             plan,
             flaw,
             is_faulty: AtomicBool::new(false),
+            loses_all_events: AtomicBool::new(false),
             queue_write_interval: Mutex::new(plan.queue_write_interval),
             violation: Mutex::default(),
             requests: Mutex::default(),

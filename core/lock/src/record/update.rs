@@ -18,12 +18,11 @@ use crate::{
     lease::{LockMode, QueueOrder},
 };
 
+mod queue_entry;
+
 /// How much the estimates of the server's clock may differ between two processes whose own clocks
 /// are wrong.
 const MAX_CLOCK_ERROR: Duration = Duration::from_secs(5);
-
-/// How much two wall-clock estimates of the same instant may differ.
-const CLOCK_TOLERANCE_MS: i64 = 50;
 
 /// The inputs of a decision other than the record and the request.
 #[derive(Clone, Copy)]
@@ -44,7 +43,8 @@ pub struct UpdateContext<'a> {
     /// of waiters. An entry is rewritten after half of its ttl, so entries get longer ttls as the
     /// queue grows.
     pub queue_write_interval: Duration,
-    /// Whether writes are so costly that every queue entry lasts for at least its hold's ttl.
+    /// Whether writes are so costly that every queue entry lasts for at least its hold's ttl. Such
+    /// a store has no watches, so each waiter refreshes only its own entry.
     pub has_costly_writes: bool,
 }
 
@@ -132,7 +132,8 @@ impl<'a> RecordUpdate<'a> {
         });
 
         if let Some(busy) = self.find_obstacle(request) {
-            self.update_queue_entry(request);
+            let is_held = busy.holder.is_some();
+            self.update_queue_entry(request, is_held);
             let ahead = u32::try_from(self.entries_ahead(request).count()).ok();
             return Ok(AcquireResponse::Busy(BusyInfo { ahead, ..busy }));
         }
@@ -146,6 +147,7 @@ impl<'a> RecordUpdate<'a> {
         removed.push(request.hold);
         self.remove_claims(|claim| removed.contains(&claim.id));
         self.remove_claims(|claim| context.expired_at(claim).is_some());
+        self.end_refreshes_by_others();
 
         let previous_token = BackendToken::try_new(self.record.token).ok();
         self.record.token = self.next_token()?;
@@ -283,54 +285,6 @@ impl<'a> RecordUpdate<'a> {
             .claim(request.hold)
             .filter(|claim| !claim.is_held());
         Some(entry.map_or(requested_ms, |entry| entry.since_ms.min(requested_ms)))
-    }
-
-    /// Creates or refreshes the attempt's queue entry, or removes it if the attempt does not queue.
-    /// An entry that was written recently is left unchanged, which saves a write.
-    fn update_queue_entry(&mut self, request: &AcquireRequest) {
-        let Some(since_ms) = self.arrival_ms(request) else {
-            self.remove_claims(|claim| claim.id == request.hold && !claim.is_held());
-            return;
-        };
-
-        // The longer the queue, the longer each entry lasts, which limits the rate of writes.
-        let mut entry = Claim::new(request, since_ms);
-        let queue_len = u32::try_from(self.record.queue().count()).unwrap_or(u32::MAX);
-        let mut busy_entry_ttl = self.context.queue_write_interval * 2 * queue_len;
-        if self.context.has_costly_writes {
-            busy_entry_ttl = busy_entry_ttl.max(entry.ttl);
-        }
-        if busy_entry_ttl > entry.queue_entry_ttl {
-            entry.busy_entry_ttl = busy_entry_ttl;
-        }
-
-        let is_own = |other: &&Claim| other.id == entry.id && other.mode == entry.mode;
-        let is_fresh = |old: &Claim| {
-            let remaining = self.remaining_lifetime(old);
-            // The age is measured on the boot clock, whose rate may differ from the wall clock's by
-            // 1 %.
-            let tolerance_ms = CLOCK_TOLERANCE_MS + (self.context.wall_ms - since_ms) / 100;
-            // The next request arrives after a third of the ttl, so an entry with half of its ttl
-            // left survives until then.
-            remaining > old.lifetime().min(entry.lifetime()) / 2
-                && old.since_ms <= since_ms + tolerance_ms
-        };
-        if self.record.queue().find(is_own).is_some_and(is_fresh) {
-            return;
-        }
-
-        self.remove_claims(|claim| claim.id == request.hold);
-        // Drop expired queue entries. Otherwise the entries of dead sidecars would fill the record
-        // of a key that is held for a long time.
-        let mut claims = std::mem::take(&mut self.record.claims);
-        claims.retain(|claim| claim.is_held() || self.context.is_valid(claim));
-        self.record.claims = claims;
-
-        let position = (entry.since_ms, entry.id);
-        let is_before = |other: &Claim| other.is_held() || (other.since_ms, other.id) < position;
-        let index = self.record.claims.partition_point(is_before);
-        self.record.claims.insert(index, entry);
-        self.mark_written(index);
     }
 
     /// Applies [`crate::Backend::renew`] to the record. This also attaches the hold to this

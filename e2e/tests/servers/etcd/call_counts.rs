@@ -5,12 +5,15 @@ use std::time::Duration;
 use futures::future::join_all;
 use pawl_e2e::{
     harness::{AcquireRequestExt as _, assert_extended},
-    server::etcd::EtcdServer,
+    server::{etcd::EtcdServer, proxy::TcpProxy},
+    sidecar::SidecarProcess,
 };
 use pawl_lock::{backend::BackendEvent, profile::BackendProfile};
+use serde_json::json;
 use tokio::time::sleep;
 
 use super::fixture::{attempt_with_ttl_secs, spawn_backend_at};
+use crate::scenarios::standbys::idle_traffic;
 
 /// Returns the number of key-value calls that the server has handled.
 async fn count_calls(server: &EtcdServer) -> usize {
@@ -113,4 +116,22 @@ async fn a_sidecar_receives_no_events_for_the_locks_of_others() {
 
     let sent = count_events().await - before;
     assert!(sent < 50, "{sent} events");
+}
+
+#[tokio::test]
+#[ignore = "runs 60 sidecars for half a minute"]
+async fn idle_standbys_cause_little_traffic() {
+    let server = EtcdServer::start();
+    let measure = async |replicas| {
+        let proxy = TcpProxy::start(server.port()).await;
+        let endpoint = format!("http://127.0.0.1:{}", proxy.port());
+        let spec = json!({"backend": {"etcd": {"endpoints": [endpoint]}}});
+        idle_traffic(&proxy, replicas, async || {
+            SidecarProcess::start(&spec).await
+        })
+        .await
+    };
+
+    let (ten, fifty) = tokio::join!(measure(10), measure(50));
+    assert!(ten <= 50 && fifty <= 400, "{ten} and {fifty} kB/s");
 }

@@ -23,6 +23,7 @@ use super::fixture::{
     assert_hold_survives, attempt_with_ttl_secs, config, queued_attempt_with_ttl_secs,
     spawn_backend, spawn_backend_at,
 };
+use crate::scenarios::standbys::a_poll_finds_a_release;
 
 /// When the holder's process is killed, a waiter at another sidecar gets the key one ttl after the
 /// last renewal, not two.
@@ -250,4 +251,11 @@ async fn waiters_are_served_after_the_leader_dies() {
     let third = c.acquire_until_granted(&last).await;
     assert!(Instant::now() >= deadline, "the key was free too early");
     assert!(third.token > second.token);
+}
+
+#[tokio::test]
+async fn a_lost_notification_costs_one_poll() {
+    let server = EtcdServer::start();
+    let [leader, standbys] = [(); 2].map(|()| spawn_backend_at(server.url()));
+    a_poll_finds_a_release(leader, standbys).await;
 }

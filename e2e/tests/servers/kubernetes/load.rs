@@ -6,13 +6,14 @@ use std::{collections::BTreeMap, time::Duration};
 use futures::future::join_all;
 use pawl_e2e::{
     harness::{AcquireRequestExt as _, assert_extended},
-    server::kubernetes::ApiProxy,
+    server::{kubernetes::ApiProxy, proxy::TcpProxy},
     sidecar::SidecarProcess,
 };
 use pawl_lock::profile::BackendProfile;
 use tokio::time::sleep;
 
 use super::fixture::{MIN_TTL, TestNamespace, attempt, shared_server, start_sidecar};
+use crate::scenarios::standbys::idle_traffic;
 
 /// How long requests are counted.
 const MEASUREMENT_PERIOD: Duration = Duration::from_secs(30);
@@ -131,4 +132,16 @@ async fn many_holds_cost_few_requests() {
     let counts = api_proxy.take_counts();
     assert_eq!(sum_requests(&counts, &["PUT", "POST"]), 4, "{counts:?}");
     assert!(sum_requests(&counts, &["GET", "WATCH"]) <= 6, "{counts:?}");
+}
+
+#[tokio::test]
+#[ignore = "runs 30 sidecars for half a minute"]
+async fn idle_standbys_cause_little_traffic() {
+    let server = shared_server();
+    let proxy = TcpProxy::start(server.port()).await;
+    let url = format!("https://127.0.0.1:{}", proxy.port());
+
+    let start = async || start_sidecar(server, &url, Duration::from_secs(10)).await;
+    let traffic = idle_traffic(&proxy, 30, start).await;
+    assert!(traffic <= 200, "{traffic} kB/s");
 }

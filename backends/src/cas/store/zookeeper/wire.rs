@@ -65,6 +65,8 @@ pub(super) enum ZookeeperOp {
     /// Sets a watch for the next change of a node, including its creation. This is ZooKeeper's
     /// `exists`.
     Watch(String),
+    /// Reads the version of a node. This is `exists` without a watch.
+    GetVersion(String),
     GetData(String),
     GetChildren(String),
     /// Makes the connected server catch up with the leader.
@@ -81,6 +83,7 @@ pub(super) enum OpReply {
     Written(i64),
     /// The data and the version of a node.
     Data(Vec<u8>, i32),
+    Version(i32),
     Children(Vec<String>),
 }
 
@@ -94,7 +97,7 @@ impl ZookeeperOp {
         match self {
             Self::Create { .. } => 1,
             Self::Delete { .. } => 2,
-            Self::Watch(_) => 3,
+            Self::Watch(_) | Self::GetVersion(_) => 3,
             Self::GetData { .. } => 4,
             Self::SetData { .. } => 5,
             Self::GetChildren { .. } => 8,
@@ -130,7 +133,10 @@ impl ZookeeperOp {
                 write_buffer(out, data);
                 write_int(out, *version);
             }
-            Self::Watch(path) | Self::GetData(path) | Self::GetChildren(path) => {
+            Self::Watch(path)
+            | Self::GetVersion(path)
+            | Self::GetData(path)
+            | Self::GetChildren(path) => {
                 write_string(out, path);
                 // The flag that sets a watch.
                 out.push(u8::from(matches!(self, Self::Watch(_))));
@@ -159,6 +165,7 @@ impl ZookeeperOp {
                 OpReply::Done
             }
             Self::SetData { .. } => OpReply::Written(take_stat(input)?.mtime_ms),
+            Self::GetVersion(_) => OpReply::Version(take_stat(input)?.version),
             Self::GetData { .. } => {
                 OpReply::Data(take_buffer(input)?.to_vec(), take_stat(input)?.version)
             }

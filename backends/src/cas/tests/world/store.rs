@@ -165,7 +165,10 @@ impl SimulatedStore {
         let world = &self.world;
         let is_slow = world.plan.latency == Latency::Slow;
         let loss_percent = if is_slow { 70 } else { 10 };
-        if self.process.is_partitioned() || (world.is_faulty() && chance(loss_percent)) {
+        if self.process.is_partitioned()
+            || world.loses_all_events.load(Ordering::Relaxed)
+            || (world.is_faulty() && chance(loss_percent))
+        {
             return;
         }
 
@@ -188,6 +191,8 @@ impl SimulatedStore {
 
 impl Store for SimulatedStore {
     const PROFILE: BackendProfile = BackendProfile::ETCD;
+    // A world has only three pods.
+    const LARGE_RECORD_CLAIMS: usize = 3;
 
     fn queue_write_interval(&self) -> Duration {
         *self.world.queue_write_interval.lock()
@@ -205,6 +210,20 @@ impl Store for SimulatedStore {
         self.world.requests.lock().reads += 1;
         let stored = self.query(|| self.world.get(name)).await?;
         Ok(self.apply_flaw(name, stored))
+    }
+
+    async fn confirm_version(
+        &self,
+        name: &RecordName,
+        version: &RecordVersion,
+    ) -> Result<bool, BackendError> {
+        // A store without watches stands for a bucket, which has no such request.
+        if !self.world.plan.has_watches {
+            return Ok(false);
+        }
+
+        let stored = self.read(name).await?;
+        Ok(stored.is_some_and(|stored| stored.version == *version))
     }
 
     async fn write(&self, write: ConditionalWrite<'_>) -> Result<WriteResult, BackendError> {
