@@ -15,9 +15,10 @@
 //!   has not cached it. Expiries are replicated and logged as absolute times, so neither a failover
 //!   nor a restart extends them.
 //! * **Tokens:** the next token is the last one plus 1, and at least the server's clock in
-//!   milliseconds. The last token is kept for [`RedisConfig::keep_tokens`] after the key's last
-//!   use. After that, or after the server has lost its data, the clock keeps tokens increasing.
-//!   They decrease only if the clock is set back by more than that time.
+//!   milliseconds. A head expires 15 minutes after its last use, and the scope's *floors*
+//!   (`pawl:{<scope>|}:f`) then stand in for its token. A head that no floor covers, as in a
+//!   cluster, is kept for [`RedisConfig::keep_tokens`]. After that, or after the server has lost
+//!   its data, only the clock keeps tokens increasing.
 //! * **Queue:** entries are ordered by the server's clock minus the time that the caller has
 //!   already waited. With [`QueueOrder::Fifo`], a free key is reserved for the oldest entry that
 //!   has been refreshed within its ttl. Shared entries at the front of the queue are served
@@ -191,11 +192,16 @@ impl RedisBackend {
 
         let grant_manager =
             must_confirm.then(|| RedisConnectionManager::new(endpoint.clone(), None));
+        let role = if is_clustered {
+            ServerRole::ClusterNode
+        } else {
+            ServerRole::Standalone
+        };
         let scripts = Arc::new(ScriptClient::new(
             &scope,
             sidecar_id,
             config.keep_tokens,
-            ServerRole::Standalone,
+            role,
         ));
         let manager = RedisConnectionManager::new(endpoint, Some(subscription));
         let confirmation = ReplicaConfirmation {

@@ -29,6 +29,9 @@ const HEAD_SUFFIX: &str = "";
 const ENTRIES_SUFFIX: &str = ":e";
 const MARK_SUFFIX: &str = ":d";
 
+/// The suffix of the scope's floors, which are named like a Redis key of [`PROBE_KEY`].
+const FLOORS_SUFFIX: &str = ":f";
+
 /// The suffixes of the Redis keys that every lock script receives as `KEYS`.
 const LOCK_SUFFIXES: [&str; 2] = [HEAD_SUFFIX, ENTRIES_SUFFIX];
 
@@ -45,7 +48,7 @@ pub(crate) struct ScriptClient {
     prefix: String,
     /// The suffix of this sidecar's channel: its id in hexadecimal.
     channel: String,
-    /// How long a head is kept after its last use, in milliseconds.
+    /// How long a head that no floor covers is kept after its last use, in milliseconds.
     keep_tokens_millis: u64,
     role: ServerRole,
 }
@@ -53,10 +56,14 @@ pub(crate) struct ScriptClient {
 /// How a server takes part in granting locks.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub(crate) enum ServerRole {
-    /// The server decides on its own.
+    /// The server decides on its own, and has the scope's floors.
     Standalone,
+    /// The server decides on its own for its hash slots. A script can reach only one of those, so
+    /// there are no floors.
+    ClusterNode,
     /// The server is one Redlock node. Its keys have a different prefix, so that `redis` and
-    /// `redlock` policies can share a server.
+    /// `redlock` policies can share a server. It has no floors, because they would make the nodes
+    /// assign different tokens.
     RedlockNode,
 }
 
@@ -74,7 +81,7 @@ impl ScriptClient {
     ) -> Self {
         Self {
             prefix: match role {
-                ServerRole::Standalone => format!("pawl:{{{scope}|"),
+                ServerRole::Standalone | ServerRole::ClusterNode => format!("pawl:{{{scope}|"),
                 ServerRole::RedlockNode => format!("pawl:redlock:{{{scope}|"),
             },
             channel: format!("{sidecar_id:016x}"),
@@ -87,7 +94,7 @@ impl ScriptClient {
     /// Redlock node may have given the hold another number than the majority, so it accepts any.
     const fn grant_token(&self, token: u64) -> u64 {
         match self.role {
-            ServerRole::Standalone => token,
+            ServerRole::Standalone | ServerRole::ClusterNode => token,
             ServerRole::RedlockNode => 0,
         }
     }
@@ -105,14 +112,20 @@ impl ScriptClient {
         hash_slot::for_key(&self.redis_key(key, HEAD_SUFFIX).to_string())
     }
 
-    /// Starts an invocation with the Redis keys of the given locks, and with `keep_tokens`, which
-    /// is the first argument of all lock scripts.
+    /// Starts an invocation with the Redis keys of the given locks and of the floors, and with
+    /// `keep_tokens`, which is the first argument of all lock scripts.
     fn invocation(&self, script: &'static Script, keys: &[&str]) -> ScriptInvocation {
-        let mut invocation = ScriptInvocation::new(script, keys.len() * LOCK_SUFFIXES.len());
+        let has_floors = self.role == ServerRole::Standalone;
+        let key_count = keys.len() * LOCK_SUFFIXES.len() + usize::from(has_floors);
+
+        let mut invocation = ScriptInvocation::new(script, key_count);
         for key in keys {
             for suffix in LOCK_SUFFIXES {
                 invocation.arg(self.redis_key(key, suffix));
             }
+        }
+        if has_floors {
+            invocation.arg(self.redis_key(PROBE_KEY, FLOORS_SUFFIX));
         }
 
         invocation.arg(self.keep_tokens_millis);
@@ -263,7 +276,7 @@ impl ScriptClient {
         reply::decode(&value, |text| reply::parse_release(text, has_next))
     }
 
-    /// Like [`Self::invocation`] for one lock, with its mark as a further Redis key.
+    /// Like [`Self::invocation`] for one lock, with its mark in place of the floors.
     fn mark_invocation(&self, script: &'static Script, key: &Key) -> ScriptInvocation {
         let mut invocation = ScriptInvocation::new(script, LOCK_SUFFIXES.len() + 1);
         for suffix in LOCK_SUFFIXES.into_iter().chain([MARK_SUFFIX]) {
@@ -388,7 +401,7 @@ mod tests {
             let scope = Scope::for_policy(&team, &PolicyName::try_new("p").unwrap());
             let scripts = ScriptClient::new(&scope, 0, Duration::ZERO, ServerRole::Standalone);
             let names = |key| {
-                [HEAD_SUFFIX, ENTRIES_SUFFIX, MARK_SUFFIX]
+                [HEAD_SUFFIX, ENTRIES_SUFFIX, MARK_SUFFIX, FLOORS_SUFFIX]
                     .map(|suffix| scripts.redis_key(key, suffix).to_string())
             };
 

@@ -101,7 +101,7 @@ impl RedisClusterBackend {
                 &scope,
                 sidecar_id,
                 config.keep_tokens,
-                ServerRole::Standalone,
+                ServerRole::ClusterNode,
             ),
             config,
             seeds: nodes,

@@ -30,9 +30,9 @@ pub struct RedisConfig {
     /// Whether to grant locks even though the server may evict them (`maxmemory-policy` other than
     /// `noeviction`).
     pub allow_eviction: bool,
-    /// How long a key's last token is kept after the key's last use. Tokens keep increasing even if
-    /// the server's clock is set back by this much. The hold is stored together with the token, so
-    /// the value must be longer than any ttl plus its lock delay.
+    /// How long a key's last token is kept after the key's last use, if no floor covers it. Tokens
+    /// keep increasing even if the server's clock is set back by this much. The hold is stored
+    /// together with the token, so the value must be longer than any ttl plus its lock delay.
     pub keep_tokens: Duration,
     /// The timeout for dialing, including TLS and authentication.
     pub connect_timeout: Duration,

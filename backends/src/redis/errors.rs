@@ -202,7 +202,7 @@ impl RedisBackendError {
             "CLUSTERDOWN" | "TRYAGAIN" => {
                 not_applied(Unavailable, "the Redis Cluster does not serve this key now")
             }
-            "MOVED" | "ASK" => not_applied(
+            "MOVED" | "ASK" | "CROSSSLOT" => not_applied(
                 Unavailable,
                 "the server is a node of a Redis Cluster and does not serve this key: name its nodes in redis.cluster \
                  instead of redis.url",

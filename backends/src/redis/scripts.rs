@@ -43,6 +43,7 @@ macro_rules! script {
 /// Tries to acquire a hold, and queues the attempt if it is refused and wants to wait.
 pub static ACQUIRE: LazyLock<Script> = script!(
     "#!lua\n",
+    include_str!("scripts/floors.lua"),
     include_str!("scripts/prelude.lua"),
     include_str!("scripts/acquire_free.lua"),
     include_str!("scripts/common.lua"),
@@ -53,6 +54,7 @@ pub static ACQUIRE: LazyLock<Script> = script!(
 /// Releases a hold, and optionally tries the next attempt in the same step.
 pub static RELEASE: LazyLock<Script> = script!(
     "#!lua flags=allow-oom\n",
+    include_str!("scripts/floors.lua"),
     include_str!("scripts/release_free.lua"),
     include_str!("scripts/prelude.lua"),
     include_str!("scripts/common.lua"),
@@ -63,6 +65,7 @@ pub static RELEASE: LazyLock<Script> = script!(
 /// Extends one or more holds.
 pub static RENEW: LazyLock<Script> = script!(
     "#!lua flags=allow-oom\n",
+    include_str!("scripts/floors.lua"),
     include_str!("scripts/prelude.lua"),
     include_str!("scripts/common.lua"),
     include_str!("scripts/renew.lua")
@@ -71,6 +74,7 @@ pub static RENEW: LazyLock<Script> = script!(
 /// Removes an attempt's hold or queue entry, and leaves a tombstone.
 pub static ABANDON: LazyLock<Script> = script!(
     "#!lua flags=allow-oom\n",
+    include_str!("scripts/floors.lua"),
     include_str!("scripts/prelude.lua"),
     include_str!("scripts/common.lua"),
     include_str!("scripts/queue.lua"),
@@ -80,6 +84,7 @@ pub static ABANDON: LazyLock<Script> = script!(
 /// Undoes a Redlock node's grant that did not reach a majority.
 pub static UNDO_GRANT: LazyLock<Script> = script!(
     "#!lua flags=allow-oom\n",
+    include_str!("scripts/floors.lua"),
     include_str!("scripts/prelude.lua"),
     include_str!("scripts/common.lua"),
     include_str!("scripts/take_back.lua")
@@ -88,6 +93,7 @@ pub static UNDO_GRANT: LazyLock<Script> = script!(
 /// Assigns a larger token to a hold, so that Redlock nodes can agree on one.
 pub static RAISE_TOKEN: LazyLock<Script> = script!(
     "#!lua flags=allow-oom\n",
+    include_str!("scripts/floors.lua"),
     include_str!("scripts/prelude.lua"),
     include_str!("scripts/common.lua"),
     include_str!("scripts/raise.lua")
@@ -96,6 +102,7 @@ pub static RAISE_TOKEN: LazyLock<Script> = script!(
 /// Releases a hold, but keeps its key closed for the remaining `minHold`.
 pub static RELEASE_WITH_MIN_HOLD: LazyLock<Script> = script!(
     "#!lua flags=allow-oom\n",
+    include_str!("scripts/floors.lua"),
     include_str!("scripts/prelude.lua"),
     include_str!("scripts/common.lua"),
     include_str!("scripts/rest.lua")
@@ -107,6 +114,7 @@ pub static RELEASE_WITH_MIN_HOLD: LazyLock<Script> = script!(
 /// mark could make a run start again, or be skipped.
 pub static READ_MARK: LazyLock<Script> = script!(
     "#!lua flags=allow-oom\n",
+    include_str!("scripts/floors.lua"),
     include_str!("scripts/prelude.lua"),
     include_str!("scripts/common.lua"),
     include_str!("scripts/mark.lua"),
@@ -116,6 +124,7 @@ pub static READ_MARK: LazyLock<Script> = script!(
 /// Adds an occurrence to a key's mark, or forgets the mark.
 pub static CHANGE_MARK: LazyLock<Script> = script!(
     "#!lua flags=allow-oom\n",
+    include_str!("scripts/floors.lua"),
     include_str!("scripts/prelude.lua"),
     include_str!("scripts/common.lua"),
     include_str!("scripts/mark.lua"),
@@ -125,6 +134,7 @@ pub static CHANGE_MARK: LazyLock<Script> = script!(
 /// Lists a key's holders and counts its waiters.
 pub static INSPECT: LazyLock<Script> = script!(
     "#!lua flags=no-writes\n",
+    include_str!("scripts/floors.lua"),
     include_str!("scripts/prelude.lua"),
     include_str!("scripts/common.lua"),
     include_str!("scripts/inspect.lua")
@@ -133,6 +143,7 @@ pub static INSPECT: LazyLock<Script> = script!(
 /// Runs every command that the other scripts use, to detect missing permissions.
 pub static PROBE: LazyLock<Script> = script!(
     "#!lua\n",
+    include_str!("scripts/floors.lua"),
     include_str!("scripts/prelude.lua"),
     include_str!("scripts/probe.lua")
 );

@@ -35,7 +35,7 @@ pub struct RedlockSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsSpec>,
     /// How long each node keeps a key's last fencing token after the key was last used. See
-    /// `redis.keepTokens`. 2h to 720h. If unset, 24h.
+    /// `redis.keepTokens`. It applies to every key. 2h to 720h. If unset, 24h.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub keep_tokens: Option<ApiDuration>,
 }

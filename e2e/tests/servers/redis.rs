@@ -8,6 +8,7 @@ mod conformance;
 mod connections;
 mod errors;
 mod fixture;
+mod floors;
 mod formats;
 mod marks;
 mod memory;

@@ -12,11 +12,13 @@ do
   if last_token and ttl
     and last_token + 0 < token and token <= MAX_TOKEN
     and token <= now + CLOCK_TOLERANCE and token >= now - CLOCK_TOLERANCE
+    -- The floor changes only if the token is above it.
+    and (not FLOORS or call('ZADD', FLOORS, 'GT', 'CH', token_text, floor_member(HEAD)) == 1)
   then
     call(
       'SET', HEAD,
       'pawl1 ' .. token_text .. ' - ' .. now + ttl .. ' ' .. now_text .. ' - ' .. ARGV[2],
-      'PX', keep_tokens
+      'PX', FLOORS and ttl + KEEP_UNUSED .. '' or keep_tokens
     )
     return 'granted ' .. token_text .. ' ' .. last_token
   end

@@ -7,6 +7,8 @@ local MAX_LOCK_DELAY = 600000
 -- The id given to a hold that was released before its minHold had passed. No call uses this id, and
 -- the expiry of such a hold does not start a lock delay.
 local MIN_HOLD_ID = '0'
+-- How far a token may raise a floor above the clock.
+local MAX_FLOOR_LEAD = 100
 
 -- The fields of the head, set by load_head(). `expired` is the hold that expired last.
 local token, has_entries, exclusive, expired
@@ -44,8 +46,24 @@ local function load_head(head)
   if expired and expired.id == MIN_HOLD_ID then expired = nil end
 end
 
--- Writes the head if anything has changed, even just an entry, so that it outlives the entries. The
--- head is kept until the clock has passed its token. If it expired sooner, tokens would decrease.
+local function read_floor()
+  return FLOORS and tonumber(call('ZSCORE', FLOORS, floor_member(HEAD))) or 0
+end
+
+-- Raises the head's floor to its token, and returns whether it could.
+--
+-- The tokens of a key with more than 1,000 grants a second run ahead of the clock. They must not
+-- take other keys with them, which would then lose the clock's protection against a loss of data. A
+-- floor that is already ahead shows that the clock was set back instead.
+local function raise_floor()
+  local limit = now + MAX_FLOOR_LEAD
+  if not FLOORS or (token + 0 > limit and read_floor() <= limit) then return false end
+
+  call('ZADD', FLOORS, 'GT', token, floor_member(HEAD))
+  return true
+end
+
+-- Writes the head if anything has changed, even just an entry, so that it outlives the entries.
 local function save_head()
   -- The set is empty if only the FORMAT member is left.
   if has_entries and call('ZCARD', ENTRIES) <= 1 then
@@ -54,10 +72,18 @@ local function save_head()
   end
   if not is_changed then return end
 
-  local entry, ahead = exclusive or expired, token - now
+  -- No script runs when the head expires, so the floor must cover its token now. Otherwise the head
+  -- is kept until the clock is far past its token (invariant: Increasing tokens).
+  local lifetime = keep_tokens + math.max(token - now, 0)
+  if raise_floor() then
+    local entries_end = has_entries and call('PEXPIRETIME', ENTRIES) or now
+    lifetime = math.max(exclusive and exclusive.expiry or now, entries_end) - now + KEEP_UNUSED
+  end
+
+  local entry = exclusive or expired
   local head = FORMAT .. ' ' .. token .. (has_entries and ' +' or ' -')
     .. (entry and ' ' .. entry.text or '')
-  call('SET', HEAD, head, 'PX', ahead > 0 and keep_tokens + ahead or keep_tokens)
+  call('SET', HEAD, head, 'PX', lifetime .. '')
   is_changed = false
 end
 
@@ -147,10 +173,11 @@ local function conflicts(one, other)
 end
 
 -- Returns the caller's proposal, clamped to CLOCK_TOLERANCE around the server's clock, or the clock
--- itself if there is no proposal. The result is always larger than the last token.
+-- itself if there is no proposal. The result is always larger than the last token, or than the
+-- floor if the head has none.
 local function next_token(proposed)
   return math.max(
-    token + 1,
+    (token == '0' and read_floor() or token) + 1,
     math.min(math.max(proposed or now, now - CLOCK_TOLERANCE), now + CLOCK_TOLERANCE)
   )
 end

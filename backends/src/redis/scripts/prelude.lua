@@ -1,7 +1,8 @@
--- The start of every script that operates on a lock. Only release_free.lua runs before it.
+-- The start of every script that operates on a lock. Only floors.lua and release_free.lua run
+-- before it.
 --
--- KEYS:    the lock's head and its entries.
--- ARGV[1]: keep_tokens, how long the head is kept after its last use.
+-- KEYS:    the lock's head and its entries, and last the scope's floors, if the server has them.
+-- ARGV[1]: keep_tokens, how long a head is kept after its last use if no floor covers its token.
 --
 -- Stored formats:
 --
@@ -12,6 +13,10 @@
 --          members are sorted by their bytes. Each entry is stored as two members:
 --          "<kind><time><id> ENTRY" to iterate over one kind in order, and the same string prefixed
 --          with "<id> " to look the entry up by id.
+-- FLOORS   A sorted set that never expires. Each of its up to 256 members stands for the heads
+--          whose names hash to it, and its score is their highest token. A new head starts above
+--          that score. With a single floor, more than 1,000 new keys a second would push all tokens
+--          ahead of the clock, and they would decrease after a loss of data.
 -- ENTRY    "EXPIRY SINCE EXTRA CLAIM". EXTRA is the token for a shared hold, "SEQUENCE,DELAY" for a
 --          queue entry that can receive a handover, and "-" otherwise.
 -- CLAIM    "STATE MODE TTL ID CHANNEL OWNER", as sent by the sidecar. MODE is "x" (exclusive) or

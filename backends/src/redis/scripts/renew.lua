@@ -1,7 +1,7 @@
 
 -- Renews one or more holds.
 --
--- KEYS: the head and the entries of each lock.
+-- KEYS: the head and the entries of each lock, and then the floors, if any.
 -- ARGV: keep_tokens, then each lock's GRANT and its CLAIM without STATE. If a hold needs a new
 -- token, its claim is prefixed with the caller's proposal or with "clock". If it is vacant, the
 -- prefix is "state" and its new STATE.
@@ -29,10 +29,10 @@ local function renew(request)
   return reply
 end
 
-if #KEYS == 2 then return renew(ARGV[2]) end
+if #ARGV == 2 then return renew(ARGV[2]) end
 
 local replies = {}
-for i = 1, #KEYS / 2 do
+for i = 1, #ARGV - 1 do
   HEAD, ENTRIES = KEYS[2 * i - 1], KEYS[2 * i]
   local ok, reply = pcall(renew, ARGV[i + 1])
   replies[i] = ok and reply or 'failed'

@@ -9,7 +9,7 @@ use pawl_e2e::{
 };
 use pawl_lock::backend::{CallOutcome, ErrorCategory};
 
-use super::fixture::{HEAD_KEY, attempt, open_backend, open_backend_at, start_server};
+use super::fixture::{attempt, open_backend, open_backend_at, start_server};
 
 async fn assert_unavailable(sidecar: &BackendHandle, expected: &str) {
     let error = sidecar.expect_error(&attempt()).await;
@@ -52,10 +52,10 @@ async fn a_cluster_without_slots_grants_nothing() {
     assert_unavailable(&open_on_cluster_node(&node), "Cluster").await;
 }
 
-/// A real node responds with `MOVED`. A standalone backend does not follow the redirect, and its
-/// error explains why.
+/// A lock and its scope's floors are in different hash slots, so even the node that has all slots
+/// refuses a standalone backend. The error explains why.
 #[tokio::test]
-async fn a_node_that_does_not_serve_the_key_is_reported() {
+async fn a_node_of_a_cluster_is_reported() {
     let nodes = [
         start_server(&["cluster-enabled yes"]),
         start_server(&["cluster-enabled yes"]),
@@ -70,50 +70,9 @@ async fn a_node_that_does_not_serve_the_key_is_reported() {
         })
         .await;
 
-    assert_unavailable(&open_on_cluster_node(&nodes[1]), "Cluster").await;
-    // All data of a lock is in one slot, so the node with that slot can grant it.
-    open_on_cluster_node(&nodes[0])
-        .expect_granted(&attempt())
-        .await;
-}
-
-/// A real node that is migrating the slot responds with `ASK`, because the key exists on neither
-/// node.
-#[tokio::test]
-async fn a_node_whose_slot_is_migrating_grants_nothing() {
-    let nodes = [
-        start_server(&["cluster-enabled yes"]),
-        start_server(&["cluster-enabled yes"]),
-    ];
-    let _: String = nodes[0].run(&["CLUSTER", "ADDSLOTSRANGE", "0", "16383"]);
-    let _: String = nodes[1].run(&["CLUSTER", "MEET", "127.0.0.1", &nodes[0].port().to_string()]);
-
-    let other: String = nodes[1].run(&["CLUSTER", "MYID"]);
-    let slot: i64 = nodes[0].run(&["CLUSTER", "KEYSLOT", HEAD_KEY]);
-    let a = open_on_cluster_node(&nodes[0]);
-    let slot = slot.to_string();
-    wait_for("the nodes to meet and the migration to start")
-        .every(Duration::from_millis(50))
-        .until(async || {
-            let info: String = nodes[0].run(&["CLUSTER", "INFO"]);
-            let migrate = ["CLUSTER", "SETSLOT", &slot, "MIGRATING", &other];
-            info.contains("cluster_state:ok") && nodes[0].try_run::<String>(&migrate).is_ok()
-        })
-        .await;
-
-    let error = a.expect_error(&attempt()).await;
-    assert_eq!(
-        (error.category(), error.outcome()),
-        (ErrorCategory::Unavailable, CallOutcome::NotApplied),
-        "{error}"
-    );
-    assert!(
-        error.to_string().contains("is a node of a Redis Cluster"),
-        "{error}"
-    );
-
-    let _: String = nodes[0].run(&["CLUSTER", "SETSLOT", &slot, "STABLE"]);
-    a.expect_granted(&attempt()).await;
+    for node in &nodes {
+        assert_unavailable(&open_on_cluster_node(node), "is a node of a Redis Cluster").await;
+    }
 }
 
 /// Runs a command that blocks the server, and awaits `meanwhile` concurrently.

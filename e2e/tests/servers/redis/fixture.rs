@@ -31,6 +31,9 @@ pub(super) const HEAD_KEY: &str = "pawl:{faults/redis|key/a}";
 /// The Redis key that stores the shared holds, queue entries and tombstones of [`KEY`].
 pub(super) const ENTRIES_KEY: &str = "pawl:{faults/redis|key/a}:e";
 
+/// The Redis key that stores the floors of the tests' scope.
+pub(super) const FLOORS_KEY: &str = "pawl:{faults/redis|}:f";
+
 /// Starts a server with additional lines in its configuration file.
 pub(super) fn start_server(directives: &[&str]) -> RedisServer {
     RedisServer::start(RedisOptions {

@@ -38,7 +38,7 @@ async fn a_unix_socket_works() {
     assert!(error.to_string().contains("redis.sock.missing"), "{error}");
 }
 
-/// The policy's `keepTokens` sets the expiry of a key's head.
+/// The policy's `keepTokens` sets the expiry of a head whose token is too far ahead for a floor.
 #[tokio::test]
 async fn the_policy_sets_how_long_tokens_are_kept() {
     let dir = TempDir::new().unwrap();
@@ -50,6 +50,10 @@ async fn the_policy_sets_how_long_tokens_are_kept() {
         "backend": {"redis": {"url": url, "keepTokens": "3h"}},
     });
 
+    let (seconds, _micros): (u64, u64) = server.run(&["TIME"]);
+    let head = format!("pawl1 {} -", (seconds + 600) * 1_000);
+    let _: String = server.run(&["SET", "pawl:{e2e/test|k}", &head]);
+
     let sidecar = SidecarProcess::start(&spec).await;
     let mut connection = sidecar.connect().await.unwrap();
     connection
@@ -60,7 +64,7 @@ async fn the_policy_sets_how_long_tokens_are_kept() {
     let remaining: u64 = server.run(&["PTTL", "pawl:{e2e/test|k}"]);
     let remaining = Duration::from_millis(remaining);
     assert!(
-        remaining > 2 * HOUR && remaining <= 3 * HOUR,
+        remaining > 3 * HOUR && remaining <= 3 * HOUR + Duration::from_mins(10),
         "{remaining:?}"
     );
 }

@@ -2,26 +2,20 @@
 
 use std::time::Duration;
 
-use pawl_backends::redis::RedisConfig;
 use pawl_e2e::{
     harness::{
         AcquireRequestExt as _, abandon_request, acquire_request, assert_extended, key,
-        renew_request, wait_for,
+        renew_request,
     },
     server::{
         clock::ShiftedClock,
         redis::{RedisOptions, RedisServer},
     },
 };
-use pawl_lock::{
-    backend::{AbandonResponse, RenewResponse},
-    lease::LockMode,
-};
+use pawl_lock::backend::{AbandonResponse, RenewResponse};
 use tokio::time::{Instant, timeout};
 
-use super::fixture::{
-    ENTRIES_KEY, HEAD_KEY, KEY, attempt, open_backend, open_backend_at, start_server,
-};
+use super::fixture::{ENTRIES_KEY, KEY, attempt, open_backend_at, start_server};
 
 /// The server is paused for longer than the ttl. The renewal that was in flight does not revive the
 /// hold.
@@ -218,36 +212,4 @@ async fn a_clock_jump_expires_holds_early_and_tokens_still_increase() {
         third.token,
         second_grant.token
     );
-}
-
-/// All Redis keys that a lock leaves on the server expire.
-#[tokio::test]
-async fn everything_expires() {
-    let server = start_server(&[]);
-    let mut config = RedisConfig::new(server.url());
-    config.keep_tokens = Duration::from_secs(2);
-    let a = open_backend(config.clone());
-    let b = open_backend(config);
-
-    let short_ttl = Duration::from_millis(500);
-    a.expect_granted(&attempt().with_ttl(short_ttl).with_mode(LockMode::Shared))
-        .await;
-    b.expect_busy(&attempt().with_ttl(short_ttl).queued_with_ttl(short_ttl))
-        .await;
-
-    a.abandon(&attempt()).await;
-    a.backend.check().await.unwrap();
-
-    for name in server.run::<Vec<String>>(&["KEYS", "*"]) {
-        let remaining: i64 = server.run(&["PTTL", &name]);
-        assert!(remaining > 0, "{name} has no expiry");
-    }
-    wait_for("the head to expire")
-        .within(Duration::from_secs(8))
-        .every(Duration::from_millis(50))
-        .until(async || !server.run::<bool>(&["EXISTS", HEAD_KEY]))
-        .await;
-
-    // The data that is still there does not prevent another grant.
-    b.expect_granted(&attempt()).await;
 }
