@@ -152,8 +152,8 @@ async fn dead_standbys_reserve_a_key_for_one_entry_ttl_whatever_the_ttl() {
 
 #[tokio::test(start_paused = true)]
 async fn dead_standbys_between_live_ones_delay_a_moving_queue_only_once() {
-    for work in [Duration::ZERO, POLL_INTERVAL * 2] {
-        for (dead, live) in [([1, 3, 5, 7], [2, 4, 6, 8]), ([2, 4, 6, 8], [1, 3, 5, 7])] {
+    for work in [Duration::ZERO, millis(1_200)] {
+        for (dead, live) in [([1, 3, 5, 7], [2, 4, 6, 8]), ([4, 6, 7, 8], [1, 2, 3, 5])] {
             let mut replicas = Replicas::start(9, TTL).await;
             replicas.kill(dead);
             replicas.release_leader().await;

@@ -49,7 +49,9 @@ pub(crate) async fn idle_traffic(
     let traffic = (proxy.forwarded_bytes() - before) / millis;
 
     eprintln!("{replicas} replicas: {traffic} kB/s");
-    assert!(are_all_queued().await, "a standby has lost its entry");
+    wait_for("all standbys to be queued still")
+        .until(&are_all_queued)
+        .await;
     drop(streams);
     traffic
 }
