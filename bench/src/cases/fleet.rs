@@ -139,7 +139,7 @@ impl FleetRun {
                 connections: proxy.open_count(),
                 calls: calls / seconds,
                 writes: to_f64(writes) / seconds,
-                kilobytes: to_f64(bytes) / 1e3 / seconds,
+                kilobytes: to_f64(bytes as u64) / 1e3 / seconds,
             };
             eprintln!("  {load:.1?}");
             check_roles(&sidecars, &load).await?;

@@ -3,7 +3,7 @@
 use std::{
     sync::{
         Arc, OnceLock,
-        atomic::{AtomicU8, AtomicU64, AtomicUsize, Ordering},
+        atomic::{AtomicU8, AtomicUsize, Ordering},
     },
     time::Duration,
 };
@@ -68,7 +68,7 @@ struct ProxyState {
     delay_count: AtomicUsize,
     accepted: AtomicUsize,
     open: AtomicUsize,
-    forwarded_bytes: AtomicU64,
+    forwarded_bytes: AtomicUsize,
     /// Notified to close all open connections.
     close: Notify,
     /// Notified when the fault changes.
@@ -94,7 +94,7 @@ impl TcpProxy {
             delay_count: AtomicUsize::new(0),
             accepted: AtomicUsize::new(0),
             open: AtomicUsize::new(0),
-            forwarded_bytes: AtomicU64::new(0),
+            forwarded_bytes: AtomicUsize::new(0),
             close: Notify::new(),
             fault_changed: Notify::new(),
             port_rewrites: OnceLock::new(),
@@ -126,7 +126,7 @@ impl TcpProxy {
     }
 
     /// The number of bytes forwarded so far, in both directions.
-    pub fn forwarded_bytes(&self) -> u64 {
+    pub fn forwarded_bytes(&self) -> usize {
         self.shared.forwarded_bytes.load(Ordering::Relaxed)
     }
 
@@ -260,9 +260,7 @@ async fn forward(
         if is_response && let Some(ports) = shared.port_rewrites.get() {
             replace_ports(&mut buffer[..count], ports);
         }
-        shared
-            .forwarded_bytes
-            .fetch_add(count as u64, Ordering::Relaxed);
+        shared.forwarded_bytes.fetch_add(count, Ordering::Relaxed);
         if to.write_all(&buffer[..count]).await.is_err() {
             return;
         }
