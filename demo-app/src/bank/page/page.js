@@ -91,12 +91,16 @@ function showReplicas(replicas) {
   }));
 }
 
-// Replicas may share a sidecar, so the same lease can be reported more than once.
+// The replicas report at different moments, so a key's former holder can still be in one report
+// when the next is in another. The bank's locks are exclusive, and the highest token is the latest.
 function showLocks(replicas) {
   const leases = new Map();
   let waiters = 0;
   for (const r of replicas) {
-    for (const lease of r.locks?.leases ?? []) leases.set(`${lease.key} ${lease.fencingToken}`, lease);
+    for (const lease of r.locks?.leases ?? []) {
+      const shown = leases.get(lease.key);
+      if (!shown || lease.fencingToken > shown.fencingToken) leases.set(lease.key, lease);
+    }
     waiters = Math.max(waiters, r.locks?.waiters ?? 0);
   }
   const sorted = [...leases.values()].sort((a, b) => String(a.key).localeCompare(String(b.key)));

@@ -2,11 +2,12 @@
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
+use std::time::Duration;
 
 use hyper::Method;
 use pawl_fixtures::demo::{
     BankProcess, ChildGuard, demo_command, run_to_completion, sqlite_store, start_sidecar,
-    wait_until,
+    store_checks::open_store, wait_until,
 };
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -309,6 +310,40 @@ async fn the_page_shows_lost_updates_and_lock_holders() {
 
     let (dom, _) = render_page(&a.url, "bank-dark", true).await;
     assert!(dom.contains("data-ready=\"true\""), "{dom}");
+}
+
+#[tokio::test]
+#[ignore = "needs Chromium"]
+async fn the_page_shows_one_holder_although_the_reports_are_from_different_moments() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = sqlite_store(dir.path());
+    let bank = BankProcess::start(&path, &["--lock-mode", "none"]).await;
+    let store = open_store(&path, None).await.unwrap();
+
+    // The latest holder is neither in the first report nor in the last.
+    let keep_reporting = async {
+        loop {
+            for (name, token) in [("till-1", 8), ("till-2", 10), ("till-3", 9)] {
+                let lease = json!({"key": "account/ann", "owner": name, "fencingToken": token});
+                let (_, mut report) = bank.get("/api/status").await;
+                report["name"] = name.into();
+                report["locks"] = json!({"leases": [lease]});
+                store.publish_report(name, &report).await.unwrap();
+            }
+            tokio::time::sleep(Duration::from_millis(200)).await;
+        }
+    };
+    let render = async {
+        let has_reports = async || bank.get("/api/overview").await.1["replicas"][3].is_object();
+        wait_until("the overview has all reports", has_reports).await;
+        render_page(&bank.url, "bank-one-holder", false).await
+    };
+    let (dom, _) = tokio::select! {
+        page = render => page,
+        never = keep_reporting => never,
+    };
+
+    assert_eq!(table_rows(&dom, "locks"), ["account/ann till-2 10 –"]);
 }
 
 #[tokio::test]
