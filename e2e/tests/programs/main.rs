@@ -14,6 +14,7 @@ mod dashboards;
 mod demo;
 mod flags;
 mod guard;
+mod pages;
 mod run;
 mod sidecar;
 mod suspend;

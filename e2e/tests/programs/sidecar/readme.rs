@@ -1,38 +1,88 @@
-//! Runs the example request in the README, as a reader would type it.
+//! Runs the three examples of the README against the sidecar of its quick start.
 
-use std::process::Command;
+use std::process::{Command, Stdio};
 
-use pawl_e2e::{
-    chart::{read_file, repo_root},
-    sidecar::{POLICY_NAME, SidecarProcess},
+use pawl_e2e::chart::repo_root;
+use pawl_fixtures::{
+    cli::{TestProcess, pawl_binary},
+    sidecar::TestSidecar,
 };
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
-/// Returns the field names of a JSON object.
-fn field_names(response: &str) -> Vec<String> {
-    let response: Map<String, Value> =
-        serde_json::from_str(response).unwrap_or_else(|error| panic!("{error}: {response}"));
-    response.keys().cloned().collect()
+use crate::pages::code_block;
+
+fn start_sidecar() -> TestSidecar {
+    TestSidecar::start_without_files(|command| {
+        command.arg("--dev");
+    })
 }
 
-#[tokio::test]
-async fn the_readme_request_returns_the_documented_fields() {
-    let sidecar = SidecarProcess::start(&json!({"backend": {"memory": {}}})).await;
+/// Starts a program that finds `sidecar` as if it were on the default port.
+fn start(sidecar: &TestSidecar, program: &str, arguments: &[&str]) -> TestProcess {
+    TestProcess::start(
+        Command::new(program)
+            .args(arguments)
+            .env("PAWL_URL", format!("http://{}", sidecar.address))
+            .env("PYTHONPATH", repo_root().join("clients/python/src"))
+            .stdin(Stdio::piped()),
+    )
+}
 
-    let page = read_file(&repo_root().join("README.md"));
-    let (_, rest) = page.split_once("```console\n$ ").unwrap();
-    let (block, _) = rest.split_once("```").unwrap();
+/// Runs the example with curl. Returns its response, and the one that the README shows.
+fn run_curl(sidecar: &TestSidecar) -> [Map<String, Value>; 2] {
+    let block = code_block("README.md", "$ curl");
+    let block = block.strip_prefix("$ ").unwrap();
     let (request, documented) = block.split_at(block.find("\n{").unwrap());
 
-    let request = request
-        .replace("localhost:4600", &sidecar.api.to_string())
-        .replace("/payments", &format!("/{POLICY_NAME}"));
-    let output = Command::new("sh").args(["-c", &request]).output().unwrap();
-    let response = String::from_utf8(output.stdout).unwrap();
+    let request = request.replace("localhost:4600", &sidecar.address.to_string());
+    let response = start(sidecar, "sh", &["-c", &request]).assert_exit(0);
+    [response.as_str(), documented].map(|json| serde_json::from_str(json).unwrap())
+}
 
-    assert_eq!(
-        field_names(&response),
-        field_names(documented),
-        "{response}"
-    );
+/// Asserts that curl is refused, and that `pawl who` names the same holder. Returns its token.
+#[track_caller]
+fn assert_key_is_held(sidecar: &TestSidecar) -> Value {
+    let [refusal, _] = run_curl(sidecar);
+    assert_eq!(refusal["code"], "held");
+
+    let holder = &refusal["holder"];
+    let expected = format!("is held by {}", holder["owner"].as_str().unwrap());
+    start(sidecar, pawl_binary(), &["who", "account/42"]).assert_exit_with(0, &expected);
+    holder["fencingToken"].clone()
+}
+
+#[test]
+fn the_examples_with_curl_and_python_exclude_each_other() {
+    let sidecar = start_sidecar();
+    let [grant, _] = run_curl(&sidecar);
+    assert_eq!(assert_key_is_held(&sidecar), grant["fencingToken"]);
+
+    // The added line keeps the example inside its block.
+    let script = code_block("README.md", "import pawl") + "    input('!')\n";
+    let python = start(&sidecar, "python3", &["-Buc", &script]);
+    sidecar.eventually("Python waits", |sidecar| sidecar.waiter_count("-") == 1);
+    assert_eq!(python.output(), "");
+
+    let lease = format!("/v1/leases/{}", grant["leaseId"].as_str().unwrap());
+    sidecar.call("DELETE", &lease, "");
+    python.wait_for_output("!");
+
+    let token = assert_key_is_held(&sidecar).to_string();
+    assert!(python.output().contains(&token), "{}", python.output());
+}
+
+#[test]
+fn the_response_is_as_documented_and_the_job_uses_its_policy() {
+    let sidecar = start_sidecar();
+    let [grant, documented] = run_curl(&sidecar);
+    assert!(grant.keys().eq(documented.keys()), "{grant:?}");
+    assert_eq!(grant["policy"], documented["policy"]);
+
+    let line = code_block("README.md", "pawl run");
+    let arguments: Vec<_> = line.split_whitespace().skip(1).collect();
+    start(&sidecar, pawl_binary(), &arguments).assert_exit_with(0, "reporting");
+
+    let path = format!("/v1/locks/{}/report", grant["policy"].as_str().unwrap());
+    let key = sidecar.call("GET", &path, "").json();
+    assert!(key["lastSuccess"].is_object(), "{key}");
 }
