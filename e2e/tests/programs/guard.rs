@@ -13,6 +13,7 @@ use serde_json::json;
 use tokio::task::JoinSet;
 use tokio_postgres::{Client, NoTls};
 
+mod hung_holder;
 mod interleavings;
 
 const STALE: &str = "PW001";
