@@ -11,7 +11,7 @@ use tracing_subscriber::EnvFilter;
 use crate::error::{CommandError, command_error};
 use crate::output::print_stderr;
 use crate::supervisor::child;
-use crate::{bank, hold, load, race};
+use crate::{bank, cards, hold, load, race};
 
 /// The exit code for invalid usage or configuration (`EX_USAGE` in sysexits.h).
 const EXIT_USAGE: u8 = 64;
@@ -60,6 +60,8 @@ enum DemoCommand {
     /// Start banks and sidecars, run deductions concurrently in every lock mode, and check the
     /// results
     Race(race::RaceOptions),
+    /// Compare four ways to protect an account while a payment calls a slow card network
+    Cards(cards::CardOptions),
     /// Send requests to a running bank at a fixed rate, and report latencies
     Load(load::LoadOptions),
     /// Acquire a lock, hold it for a while and release it, printing each step
@@ -113,6 +115,7 @@ async fn run(command: &DemoCommand) -> Result<(), CommandError> {
         match command {
             DemoCommand::Bank(options) => bank::run(options, &stop).await,
             DemoCommand::Race(options) => race::run(options, &stop).await,
+            DemoCommand::Cards(options) => cards::run(options, &stop).await,
             DemoCommand::Load(options) => load::run(options, &stop).await,
             DemoCommand::Hold(options) => hold::run(options, &stop).await,
             DemoCommand::Child(options) => child::run(options),

@@ -3,6 +3,8 @@
 
 use std::fmt::Display;
 
+use tokio_util::sync::CancellationToken;
+
 /// The reason why a command failed. The message never contains a password.
 #[derive(Debug, thiserror::Error)]
 pub enum CommandError {
@@ -23,4 +25,13 @@ pub fn usage_error<E: Display>(option: impl Display) -> impl FnOnce(E) -> Comman
 /// `context`.
 pub fn command_error<E: Display>(context: impl Display) -> impl FnOnce(E) -> CommandError {
     move |cause| CommandError::Failed(format!("{context}: {cause}"))
+}
+
+/// Runs `work`, but fails if `stop` is cancelled first.
+pub(crate) async fn run_until_stopped<T>(
+    stop: &CancellationToken,
+    work: impl Future<Output = Result<T, CommandError>>,
+) -> Result<T, CommandError> {
+    let stopped = || Err(CommandError::Failed("stopped before the end".to_owned()));
+    stop.run_until_cancelled(work).await.unwrap_or_else(stopped)
 }

@@ -1,10 +1,11 @@
 //! The demo: a bank that loses money without a lock, and keeps it with one.
 //!
-//! It uses a familiar resource to show why locks are needed. There are four commands:
+//! It uses a familiar resource to show why locks are needed. There are five commands:
 //! - [`bank`] is a service that checks a balance, pauses, and then writes the new balance. The
 //!   check and the write are separate statements, so two replicas really do race.
 //! - [`race`] starts replicas and sidecars as child processes, runs concurrent deductions in every
 //!   lock mode, and checks the results.
+//! - [`cards`] compares four ways to protect an account during a call to a slow card network.
 //! - [`load`] sends requests to a running bank at a fixed rate.
 //! - [`hold`] acquires one lock and prints each step.
 //!
@@ -22,6 +23,8 @@
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 pub mod bank;
+pub mod cards;
+mod chart;
 pub mod cli;
 pub mod clock;
 pub mod error;

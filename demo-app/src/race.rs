@@ -19,7 +19,7 @@ mod serve;
 pub use options::RaceOptions;
 
 use crate::bank::mode::LockMode;
-use crate::error::{CommandError, command_error};
+use crate::error::{CommandError, command_error, run_until_stopped};
 use crate::output::print_stdout;
 use crate::sidecar::backend::BackendUrl;
 use banks::ReplicaGroup;
@@ -72,15 +72,6 @@ async fn run_and_report(
 
     let message = format!("the race failed; the logs are in {}", env.log_dir.display());
     Err(CommandError::Failed(message))
-}
-
-/// Runs `work`, but fails if `stop` is cancelled first.
-async fn run_until_stopped<T>(
-    stop: &CancellationToken,
-    work: impl Future<Output = Result<T, CommandError>>,
-) -> Result<T, CommandError> {
-    let stopped = || Err(CommandError::Failed("stopped before the end".to_owned()));
-    stop.run_until_cancelled(work).await.unwrap_or_else(stopped)
 }
 
 /// Runs the rounds of every lock mode.

@@ -17,8 +17,8 @@ use serde_json::{Value, json};
 use crate::clock;
 
 mod error;
-mod pool;
-mod postgres;
+pub(crate) mod pool;
+pub(crate) mod postgres;
 mod rows;
 mod sqlite;
 mod statements;

@@ -3,6 +3,7 @@
 
 use super::report::RaceReport;
 use super::round::{INITIAL_BALANCE, RaceRound};
+use crate::chart::{draw_bar, draw_document, to_float};
 use crate::units::format_amount;
 
 /// The top edge of the first row. All dimensions are in pixels.
@@ -18,18 +19,12 @@ const MAX_LATENCY_LENGTH: f64 = 170.0;
 const UPPER_BAR_TOP: u32 = 6;
 const LOWER_BAR_TOP: u32 = 20;
 
-const STYLE: &str = "text { font: 13px system-ui, 'DejaVu Sans', sans-serif; fill: #1d2129 } \
-    .title { font-size: 18px } .head { font-weight: 600 } .note { fill: #5c6370 } line { stroke: #e4e1d8 } \
-    .bad { fill: #b3261e } .good { fill: #13795b } rect.booked { fill: #a0a8b5 } \
-    rect.p50 { fill: #b0bede } rect.p99 { fill: #2f4d8f }";
-
 /// The lengths of the bars, which all rows share.
 struct BarScale {
     pixels_per_unit: f64,
     pixels_per_ms: f64,
 }
 
-/// Draws the chart. All text in it comes from constants or numbers, so nothing needs escaping.
 pub(super) fn draw(report: &RaceReport) -> String {
     let rounds = &report.rounds;
     let max = |value: fn(&RaceRound) -> f64| rounds.iter().map(value).fold(1.0, f64::max);
@@ -55,20 +50,13 @@ pub(super) fn draw(report: &RaceReport) -> String {
     let [payments, backend] = report.describe_setup();
     let initial = format_amount(INITIAL_BALANCE);
 
-    format!(
-        r#"<svg xmlns="http://www.w3.org/2000/svg" width="920" height="{height}" viewBox="0 0 920 {height}">
-<style>{STYLE}</style>
-<rect width="100%" height="100%" fill="white"/>
-<text x="24" y="36" class="title">{title}</text>
-<text x="24" y="60" class="note">{payments}</text>
-<text x="24" y="78" class="note">{backend}</text>
-<text x="24" y="112" class="head">Lock mode</text><text x="122" y="112" class="head">Payments</text>
+    let body = format!(
+        r#"<text x="24" y="112" class="head">Lock mode</text><text x="122" y="112" class="head">Payments</text>
 <text x="{MONEY_LEFT}" y="112" class="head">Money from an account of {initial}</text>
 <text x="{LATENCY_LEFT}" y="112" class="head">Duration of a payment, in ms</text>
-{rows}
-</svg>
-"#
-    )
+{rows}"#
+    );
+    draw_document(height, [title, payments, backend], &body)
 }
 
 /// Draws the row of one round, with its top edge at `top`.
@@ -87,7 +75,7 @@ fn draw_row(top: usize, round: &RaceRound, scale: &BarScale) -> String {
     let paid_out_class = if is_balanced { "good" } else { "bad" };
     let bars = [
         money_bar(UPPER_BAR_TOP, round.paid_out(), paid_out_class, "paid out"),
-        money_bar(LOWER_BAR_TOP, round.booked(), "booked", "booked"),
+        money_bar(LOWER_BAR_TOP, round.booked(), "neutral", "booked"),
         latency_bar(UPPER_BAR_TOP, round.p50_ms, "p50"),
         latency_bar(LOWER_BAR_TOP, round.p99_ms, "p99"),
     ]
@@ -99,19 +87,5 @@ fn draw_row(top: usize, round: &RaceRound, scale: &BarScale) -> String {
     format!(
         r#"<g transform="translate(0 {top})"><line x1="24" x2="896"/><text x="24" y="24" class="head">{mode}</text>
 <text x="122" y="24" class="note">{operations} on {replicas} replicas</text>{bars}</g>"#
-    )
-}
-
-/// Converts an amount of money. Those of a race are far below the limit of an `i32`.
-fn to_float(amount: i64) -> f64 {
-    i32::try_from(amount).unwrap_or(i32::MAX).into()
-}
-
-/// Draws a horizontal bar with a label at its right end.
-fn draw_bar(left: f64, top: u32, length: f64, class: &str, label: &str) -> String {
-    let label_x = left + length + 6.0;
-    let label_y = top + 11;
-    format!(
-        r#"<rect x="{left}" y="{top}" width="{length:.1}" height="12" class="{class}"/><text x="{label_x:.1}" y="{label_y}" class="{class}">{label}</text>"#
     )
 }

@@ -2,19 +2,16 @@
 //!
 //! Other programs depend on the format of `race.json`, which `demo-app/README.md` describes.
 
-use comfy_table::{CellAlignment, Table, TableComponent, presets::UTF8_HORIZONTAL_ONLY};
 use serde_json::{Value, json};
 
 use super::environment::RaceEnvironment;
 use super::round::{DEDUCTION_AMOUNT, INITIAL_BALANCE, RaceRound};
 use crate::bank::mode::LockMode;
 use crate::clock;
+use crate::output::{TableColumn, format_table};
 use crate::units::format_amount;
 
-/// A table column: its header, and a function that formats its cell for a round.
-type TableColumn = (&'static str, fn(&RaceRound) -> String);
-
-const COLUMNS: [TableColumn; 11] = [
+const COLUMNS: [TableColumn<RaceRound>; 11] = [
     ("lock mode", |round| round.mode.label().to_owned()),
     ("replicas", |round| round.replicas.to_string()),
     ("payments", |round| round.operations.to_string()),
@@ -98,21 +95,7 @@ impl RaceReport {
 
     /// Renders the setup, the table, the outcome, and whether the run passed.
     pub(super) fn render_table(&self) -> String {
-        let cells = |round| COLUMNS.map(|(_, cell)| cell(round));
-        let mut table = Table::new();
-        table
-            .load_preset(UTF8_HORIZONTAL_ONLY)
-            .remove_style(TableComponent::HorizontalLines)
-            .remove_style(TableComponent::MiddleIntersections)
-            .set_header(COLUMNS.map(|(header, _)| header))
-            .add_rows(self.rounds.iter().map(cells));
-
-        // Every column but the first holds numbers.
-        for column in table.column_iter_mut().skip(1) {
-            column.set_cell_alignment(CellAlignment::Right);
-            column.set_padding((0, 1));
-        }
-
+        let table = format_table(&COLUMNS, &self.rounds);
         let summary = match &self.failures[..] {
             [] => "PASSED: updates were lost only without a lock.".to_owned(),
             failures => format!("FAILED\n  {}", failures.join("\n  ")),

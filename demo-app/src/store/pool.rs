@@ -14,18 +14,18 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use super::{BUSY_TIMEOUT, StoreError};
 
 /// The ways in which SQLite and Postgres need different handling.
-pub(super) struct SqlDialect {
+pub(crate) struct SqlDialect {
     /// The statement that starts a write transaction.
-    pub(super) begin_statement: &'static str,
+    pub(crate) begin_statement: &'static str,
     /// The clause that makes a `SELECT` lock its rows.
-    pub(super) lock_clause: &'static str,
+    pub(crate) lock_clause: &'static str,
     /// The size of the connection pool for writes.
-    pub(super) writer_pool_size: usize,
+    pub(crate) writer_pool_size: usize,
 }
 
 /// Creates connections to one database.
 #[async_trait]
-pub(super) trait DatabaseDriver: Send + Sync {
+pub(crate) trait DatabaseDriver: Send + Sync {
     fn dialect(&self) -> SqlDialect;
 
     /// Returns the SQL batches that run the statements in `create_tables` under a lock, so that
@@ -38,7 +38,7 @@ pub(super) trait DatabaseDriver: Send + Sync {
 /// An open connection. Dropping it closes the connection, and the database rolls back any open
 /// transaction.
 #[async_trait]
-pub(super) trait DatabaseConnection: Send + Sync {
+pub(crate) trait DatabaseConnection: Send + Sync {
     /// Runs statements that take no parameters, and discards their results.
     async fn execute_batch(&self, sql: &str) -> Result<(), StoreError>;
 
@@ -50,7 +50,7 @@ pub(super) trait DatabaseConnection: Send + Sync {
 }
 
 /// A bounded pool that opens connections on demand and lends each to one caller at a time.
-pub(super) struct ConnectionPool {
+pub(crate) struct ConnectionPool {
     database: Arc<dyn DatabaseDriver>,
     idle: Mutex<Vec<Box<dyn DatabaseConnection>>>,
     permits: Semaphore,
@@ -59,14 +59,14 @@ pub(super) struct ConnectionPool {
 /// A connection that is borrowed from the pool. Dropping it closes the connection, so that a
 /// transaction cannot leak into another request after an error or a cancellation. Call
 /// [`PooledConnection::return_to_pool`] to have it reused.
-pub(super) struct PooledConnection<'a> {
+pub(crate) struct PooledConnection<'a> {
     connection: Box<dyn DatabaseConnection>,
     pool: &'a ConnectionPool,
     _permit: SemaphorePermit<'a>,
 }
 
 impl ConnectionPool {
-    pub(super) fn new(database: Arc<dyn DatabaseDriver>, size: usize) -> Self {
+    pub(crate) fn new(database: Arc<dyn DatabaseDriver>, size: usize) -> Self {
         Self {
             database,
             idle: Mutex::default(),
@@ -75,7 +75,7 @@ impl ConnectionPool {
     }
 
     /// Waits for a connection. Callers are served in FIFO order.
-    pub(super) async fn acquire(&self) -> Result<PooledConnection<'_>, StoreError> {
+    pub(crate) async fn acquire(&self) -> Result<PooledConnection<'_>, StoreError> {
         let Ok(Ok(permit)) = tokio::time::timeout(BUSY_TIMEOUT, self.permits.acquire()).await
         else {
             return Err(StoreError::Busy);
@@ -93,7 +93,7 @@ impl ConnectionPool {
     }
 
     /// Runs one statement in its own transaction.
-    pub(super) async fn query<T: DeserializeOwned>(
+    pub(crate) async fn query<T: DeserializeOwned>(
         &self,
         sql: &str,
         values: Value,
@@ -106,17 +106,17 @@ impl ConnectionPool {
 }
 
 impl PooledConnection<'_> {
-    pub(super) fn dialect(&self) -> SqlDialect {
+    pub(crate) fn dialect(&self) -> SqlDialect {
         self.pool.database.dialect()
     }
 
-    pub(super) async fn execute_batch(&self, sql: &str) -> Result<(), StoreError> {
+    pub(crate) async fn execute_batch(&self, sql: &str) -> Result<(), StoreError> {
         self.connection.execute_batch(sql).await
     }
 
     /// Runs one statement and deserializes its rows. `values` is an array of the statement's
     /// parameters.
-    pub(super) async fn query<T: DeserializeOwned>(
+    pub(crate) async fn query<T: DeserializeOwned>(
         &self,
         sql: &str,
         values: Value,
@@ -125,7 +125,7 @@ impl PooledConnection<'_> {
         Ok(serde_json::from_value(rows.await?.into())?)
     }
 
-    pub(super) fn return_to_pool(self) {
+    pub(crate) fn return_to_pool(self) {
         self.pool.idle.lock().push(self.connection);
     }
 }

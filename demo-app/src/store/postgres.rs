@@ -21,7 +21,7 @@ const SETUP_LOCK_ID: i64 = 8_029_741_205;
 
 /// Connects to a Postgres server. It does not implement `Debug`, because the settings contain the
 /// password.
-pub(super) struct PostgresDriver {
+pub(crate) struct PostgresDriver {
     config: Config,
     tls: MakeRustlsConnect,
     schema: String,
@@ -34,7 +34,7 @@ struct PostgresConnection {
 }
 
 impl PostgresDriver {
-    pub(super) fn new(url: &str, options: &StoreOptions) -> Result<Self, StoreError> {
+    pub(crate) fn new(url: &str, options: &StoreOptions) -> Result<Self, StoreError> {
         let mut config: Config = url.parse().map_err(|_| StoreError::InvalidUrl)?;
         config.connect_timeout(CONNECT_TIMEOUT);
         config.application_name("pawl-demo");

@@ -1,5 +1,6 @@
 //! Tests of the demo with real servers and a browser.
 
+mod cards;
 mod demos;
 mod page;
 mod postgres;
