@@ -2,6 +2,7 @@
 
 mod cards;
 mod demos;
+mod failover;
 mod page;
 mod postgres;
 mod redis;
