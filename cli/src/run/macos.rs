@@ -1,7 +1,7 @@
 //! Everything in `pawl run` that is specific to macOS. It has the same interface as `linux.rs`.
 //!
 //! macOS has no subreaper, no parent-death signal and no pidfds. Polling takes their place, with
-//! the weaker guarantees that `docs/cli.md` lists under "On macOS".
+//! the weaker guarantees that `docs/development/macos.md` lists.
 
 use std::{
     env, fmt,
