@@ -15,7 +15,7 @@ mod parameters;
 mod postgres;
 
 /// The remedy for a URL, if there is no more specific one.
-pub(super) const SEE_URLS: &str = "docs/without-kubernetes.md describes the URLs";
+pub(super) const SEE_URLS: &str = "docs/backend-urls.md describes the URLs";
 
 /// The accepted forms of the URL, for error messages.
 const FORMATS: &str = "memory, kubernetes, redis://HOST[:PORT][/DB], rediss://…, \

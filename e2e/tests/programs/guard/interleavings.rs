@@ -184,7 +184,7 @@ async fn no_interleaving_loses_an_update_unless_the_guard_is_wrong() {
     let schedules: Vec<u8> = (0..128_u8).filter(|bits| bits.count_ones() == 3).collect();
     assert_eq!(schedules.len(), 35);
 
-    // These are the figures in docs/guard.md.
+    // These are the figures in docs/development/testing.md.
     for (function, guards_reads, isolation, expected_losses) in [
         ("pawl_guard", false, "read committed", 24),
         ("unlocked", true, "read committed", 14),
