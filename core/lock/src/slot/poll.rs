@@ -20,6 +20,9 @@ const MIN_POLLS_PER_TTL: u32 = 10;
 /// wait by more than that fraction.
 const MIN_POLLS_PER_WAIT: u32 = 5;
 
+/// The longest that a waiter without hints expects each waiter ahead of it to take.
+const MAX_TURN_ESTIMATE: Duration = Duration::from_millis(20);
+
 impl Slot {
     /// Returns how long the queue entry of an attempt with this ttl lasts after each call.
     pub(super) fn queue_entry_ttl(&self, ttl: Ttl) -> Duration {
@@ -82,15 +85,13 @@ impl Slot {
         let may_open_early = matches!(busy.reason, BusyReason::Held | BusyReason::Reserved);
         let shortest = self.config.min_poll_interval.filter(|_| may_open_early)?;
 
-        let position = busy.ahead.unwrap_or(0).saturating_add(1);
-        let backoff = now.saturating_since(attempt.queue_moved_at) / MIN_POLLS_PER_WAIT;
-        // A server that responds slowly gets fewer polls.
+        // Each waiter ahead needs a call to acquire and one to release. The estimate is capped, so
+        // that one slow response does not make this waiter sleep through its turn.
         let round_trip = now.saturating_since(attempt.last_call_at);
-        Some(
-            shortest
-                .saturating_mul(position)
-                .max(backoff)
-                .max(round_trip),
-        )
+        let per_waiter = (shortest + round_trip * 2).min(MAX_TURN_ESTIMATE);
+        let until_turn = shortest + per_waiter * busy.ahead.unwrap_or(0);
+
+        let backoff = now.saturating_since(attempt.queue_moved_at) / MIN_POLLS_PER_WAIT;
+        Some(until_turn.max(backoff).max(round_trip))
     }
 }

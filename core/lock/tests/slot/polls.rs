@@ -62,6 +62,9 @@ fn a_slow_server_gets_fewer_polls() {
     let mut harness = start_waiting(BackendProfile::POSTGRES);
     harness.advance_ms(200);
     assert!(next_poll_ms(&mut harness, behind(0)) >= 150);
+
+    harness.advance_ms(50);
+    assert!((138..=184).contains(&next_poll_ms(&mut harness, behind(9))));
 }
 
 #[test]
