@@ -101,7 +101,7 @@ impl SqlCall {
             Self::Inspect => ("inspect($1, $2)", NOT_DURABLE),
             Self::MirrorHolds => ("show_holds($1, $2::json)", NOT_DURABLE),
             Self::AllowTtl => ("allow_ttl($1, $2)", NOT_DURABLE),
-            Self::Purge => ("purge($1)", NOT_DURABLE),
+            Self::Purge => ("purge($1, $2)", NOT_DURABLE),
         };
 
         // `coalesce` only has a second argument for `Acquire` and `Poll`, where it runs the general

@@ -55,6 +55,7 @@ impl PostgresBackend {
     async fn purge_loop(&self) {
         // A random initial delay keeps sidecars that start together from purging together.
         let mut delay = PURGE_INTERVAL.mul_f64(rand::random::<f64>());
+        let mut cursor = 0_i64;
 
         loop {
             // Wake up early if the maximum ttl was raised, so that the server learns of it.
@@ -74,18 +75,20 @@ impl PostgresBackend {
                     .complete_call(connection.record_max_ttl())
                     .await?;
                 connection
-                    .call::<i64>(SqlCall::Purge, &[(&MAX_PURGED_ROWS, Type::INT8)])
+                    .call::<(i64, i64)>(
+                        SqlCall::Purge,
+                        &[(&MAX_PURGED_ROWS, Type::INT8), (&cursor, Type::INT8)],
+                    )
                     .await
             });
             let purged = timeout(PURGE_INTERVAL, purged).await;
+            let purged = purged.ok().and_then(Result::ok).map(|it| it.response);
 
             // Any pause would limit the rate at which keys can be deleted, but not the rate at
             // which they are created. Other calls get their turn between two purges.
-            let has_more = matches!(purged, Ok(Ok(deleted)) if deleted.response >= MAX_PURGED_ROWS);
-            delay = if has_more {
-                Duration::ZERO
-            } else {
-                PURGE_INTERVAL
+            (delay, cursor) = match purged {
+                Some((MAX_PURGED_ROWS.., next_cursor)) => (Duration::ZERO, next_cursor),
+                _ => (PURGE_INTERVAL, 0),
             };
         }
     }

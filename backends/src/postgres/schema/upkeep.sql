@@ -84,22 +84,29 @@ BEGIN
 END
 $$;
 
--- Checks at most p_max_rows keys that are due, and returns their number. It deletes those whose
--- last hold or minHold ended 15 minutes ago, which exceeds any lock delay, and postpones the rest.
+-- Checks at most p_max_rows keys that became due between p_from and p_now, and returns their number
+-- and the last one's time. It deletes those whose last hold or minHold ended 15 minutes ago, which
+-- exceeds any lock delay, and postpones the rest.
 --
 -- The floor that covers a deleted token is committed before or with the deletion, so no crash,
 -- standby or dump can have the deletion without it.
 --
 -- The planner would scan a table of moderate size for each batch. Forbidding that inflates the
 -- estimated cost of reading the epoch, which must not trigger the JIT compiler.
-CREATE OR REPLACE FUNCTION "pawl".purge_keys(p_max_rows bigint, p_now timestamptz) RETURNS bigint
-LANGUAGE plpgsql SET enable_seqscan = off SET jit = off AS $$
+CREATE OR REPLACE FUNCTION "pawl".purge_keys(
+  p_max_rows bigint, p_from timestamptz, p_now timestamptz, OUT checked bigint, OUT last_due_at timestamptz
+) LANGUAGE plpgsql SET enable_seqscan = off SET jit = off AS $$
 DECLARE
   c_keep CONSTANT interval := interval '15 minutes';
   v_floor CONSTANT bigint := (SELECT e.token_floor FROM "pawl".epochs e);
-  v_ids CONSTANT bigint[] := ARRAY(
-    SELECT l.id FROM "pawl".locks l WHERE l.purge_at <= p_now ORDER BY l.purge_at LIMIT p_max_rows FOR UPDATE SKIP LOCKED);
+  v_ids bigint[];
 BEGIN
+  SELECT coalesce(array_agg(due.id), '{}'), count(*), coalesce(max(due.purge_at), p_from) INTO v_ids, checked, last_due_at
+  FROM (
+    SELECT l.id, l.purge_at FROM "pawl".locks l WHERE l.purge_at BETWEEN p_from AND p_now
+    ORDER BY l.purge_at LIMIT p_max_rows FOR UPDATE SKIP LOCKED
+  ) due;
+
   DELETE FROM "pawl".waiters w WHERE w.lock_id = ANY (v_ids) AND w.keep_until <= p_now;
   DELETE FROM "pawl".sharers s WHERE s.lock_id = ANY (v_ids) AND s.expires_at <= p_now - c_keep;
 
@@ -118,14 +125,15 @@ BEGIN
     WHERE l.id = n.id AND n.until > p_now
   )
   DELETE FROM "pawl".locks l WHERE l.id = ANY (ARRAY(SELECT n.id FROM needed n WHERE n.until <= p_now));
-
-  RETURN cardinality(v_ids);
 END
 $$;
 
--- Handles at most p_max_rows old rows of each table. Returns the largest number that it has handled
--- in any one table.
-CREATE OR REPLACE FUNCTION "pawl".purge(p_max_rows bigint) RETURNS text
+-- Handles at most p_max_rows old rows of each table. Returns [the largest number that it has handled
+-- in any one table, the cursor for the next batch].
+--
+-- The cursor is a purge_at in seconds since the Unix epoch. Without it, each batch would read all
+-- keys that were deleted since the oldest open snapshot, such as that of pg_dump.
+CREATE OR REPLACE FUNCTION "pawl".purge(p_max_rows bigint, p_cursor bigint DEFAULT 0) RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
   v_deleted bigint;
@@ -156,7 +164,9 @@ BEGIN
   GET DIAGNOSTICS v_rows = ROW_COUNT;
 
   -- The keys come last, because other calls may have to wait for their rows.
-  RETURN greatest(v_deleted, v_rows, "pawl".purge_keys(p_max_rows, v_now))::text;
+  RETURN (
+    SELECT json_build_array(greatest(v_deleted, v_rows, k.checked), "pawl".microseconds(k.last_due_at) / 1000000)::text
+    FROM "pawl".purge_keys(p_max_rows, to_timestamp(p_cursor), v_now) k);
 END
 $$;
 

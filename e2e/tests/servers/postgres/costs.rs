@@ -279,3 +279,19 @@ async fn waiters_and_an_open_snapshot_cost_nobody_a_lease() {
         assert_eq!(metric(pod, "pawl_leases_lost_total").await, 0);
     }
 }
+
+/// As under an open snapshot, the server cannot skip the rows that the same transaction has deleted.
+#[tokio::test]
+async fn a_purge_does_not_read_the_keys_of_its_earlier_batches() {
+    let server = start_quiet_server().await;
+    server.sql(
+        "INSERT INTO pawl.locks (id, scope, key, purge_at) \
+         SELECT n, 's', n, to_timestamp(n) FROM generate_series(1, 5000) n ORDER BY random()",
+    );
+
+    let batches = "DO $$ DECLARE v_cursor bigint := 0; BEGIN FOR n IN 1..50 LOOP \
+                   v_cursor := pawl.purge(100, v_cursor)::json ->> 1; END LOOP; END $$; \
+                   SELECT pg_stat_get_xact_tuples_returned('pawl.locks_purge_at'::regclass)";
+    let entries_read = select_number(&server, batches);
+    assert!((5_000..25_000).contains(&entries_read), "{entries_read}");
+}

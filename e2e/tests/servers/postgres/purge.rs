@@ -147,7 +147,7 @@ fn an_acquire_that_races_with_the_purge_gets_a_larger_token() {
     let fast = format!("pawl.acquire_free({arguments})");
     let general = format!("pawl.acquire_any({arguments}, false, true, NULL, NULL, 0)");
     let purge = "SELECT pawl.raise_floor(now() + interval '2 days'); \
-                 SELECT pawl.purge_keys(10, now() + interval '2 days');";
+                 SELECT pawl.purge_keys(10, 'epoch', now() + interval '2 days');";
 
     for (isolation, call, expected) in [
         ("READ COMMITTED", fast.clone(), "true"),

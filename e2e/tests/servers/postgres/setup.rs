@@ -241,7 +241,7 @@ async fn an_unprivileged_role_works_once_the_schema_is_created_for_it() {
     let sidecar = open_backend(as_app(PostgresMode::Advisory));
     sidecar.expect_granted(&acquire_request("k")).await;
     assert!(sidecar.backend.inspect(&key("k")).await.is_ok());
-    let purged = server.sql("SET ROLE app; SELECT team_locks.purge(10)");
+    let purged = server.sql("SET ROLE app; SELECT team_locks.purge(10)::json -> 0");
     assert_eq!(purged.last().map(String::as_str), Some("0"));
 }
 
@@ -309,7 +309,7 @@ async fn the_purge_deletes_only_expired_rows() {
     };
     let tables = ["locks", "waiters", "abandoned", "heartbeats", "marks"];
     let initial_counts = tables.map(count_rows);
-    assert_eq!(server.sql("SELECT pawl.purge(100)"), ["0"]);
+    assert_eq!(server.sql("SELECT pawl.purge(100)::json -> 0"), ["0"]);
     assert_eq!(
         tables.map(count_rows),
         initial_counts,
@@ -331,11 +331,11 @@ async fn the_purge_deletes_only_expired_rows() {
     }
 
     assert_eq!(
-        server.sql("SELECT pawl.purge(10)"),
+        server.sql("SELECT pawl.purge(10)::json -> 0"),
         ["10"],
         "one step deletes no more than its limit"
     );
-    while server.sql("SELECT pawl.purge(10)") != ["0"] {}
+    while server.sql("SELECT pawl.purge(10)::json -> 0") != ["0"] {}
     assert_eq!(
         tables.map(count_rows),
         [2, 1, 0, 1, 1],
