@@ -147,9 +147,12 @@ BEGIN
 
     -- Before it skips, the floor advances by half of the time that has passed. That is more than
     -- raise_floor can have added, and a later restore of the same backup gets a higher floor.
-    v_epoch.token_floor := "pawl".epoch_skip() + greatest(
-      v_epoch.token_floor + "pawl".milliseconds(v_now - v_epoch.floor_raised_at) / 2, "pawl".microseconds(v_now) / 1000);
-    v_epoch.floor_raised_at := v_now;
+    IF "pawl".is_plausible(v_now) THEN
+      v_epoch.token_floor := greatest(
+        v_epoch.token_floor + "pawl".milliseconds(v_now - v_epoch.floor_raised_at) / 2, "pawl".microseconds(v_now) / 1000);
+      v_epoch.floor_raised_at := v_now;
+    END IF;
+    v_epoch.token_floor := v_epoch.token_floor + "pawl".epoch_skip();
   END IF;
 
   v_epoch.server_started_at := pg_postmaster_start_time();
@@ -200,6 +203,11 @@ BEGIN
   RETURN v_epoch;
 END
 $$;
+
+-- Returns whether the floor may follow a clock that shows this time. Tokens run out in the year 2248,
+-- and a floor beyond that would refuse every key, even after the clock was corrected.
+CREATE OR REPLACE FUNCTION "pawl".is_plausible(p_now timestamptz) RETURNS boolean
+LANGUAGE sql IMMUTABLE AS $$ SELECT p_now < timestamptz '2200-01-01 00:00Z' $$;
 
 -- Returns how far the floor and each key's token skip ahead in a new epoch. That is more than the
 -- number of grants of one key that the previous epoch can have lost, or 70 minutes of the clock.

@@ -80,7 +80,8 @@ CREATE OR REPLACE FUNCTION "pawl".raise_floor(p_now timestamptz) RETURNS void
 LANGUAGE plpgsql AS $$
 BEGIN
   UPDATE "pawl".epochs e SET token_floor = greatest(e.token_floor + 50000, "pawl".microseconds(p_now) / 1000), floor_raised_at = p_now
-  WHERE e.floor_raised_at NOT BETWEEN p_now - interval '5 minutes' AND p_now + interval '5 minutes';
+  WHERE e.floor_raised_at NOT BETWEEN p_now - interval '5 minutes' AND p_now + interval '5 minutes'
+    AND "pawl".is_plausible(p_now);
 END
 $$;
 

@@ -139,6 +139,13 @@ fn tokens_of_a_deleted_key_increase_whatever_the_clock_does() {
     }
 }
 
+#[test]
+fn a_clock_that_is_centuries_ahead_does_not_use_up_the_tokens_of_all_keys() {
+    let shifted = ShiftedServer::start();
+    shifted.server.sql("SELECT pawl.raise_floor('2300-01-01')");
+    assert!(pawl_lock::BackendToken::try_new(shifted.use_key()).is_ok());
+}
+
 /// The acquire starts with the old floor and a clock that is behind the key's token, and waits for
 /// the row that the purge is deleting.
 #[test]
