@@ -77,8 +77,9 @@ pub(super) fn spec(backend: &str) -> Value {
                 .iter()
                 .map(|node| json!({ "url": node.url() }))
                 .collect();
+            // For this ttl the default timeout is 100 ms, which a busy machine can exceed.
             (
-                json!({ "redlock": { "nodes": nodes } }),
+                json!({ "redlock": { "nodes": nodes, "nodeTimeout": "400ms" } }),
                 json!({ "order": "Any" }),
             )
         }
