@@ -141,10 +141,7 @@ pub fn parse(body: &[u8], namespace: &str, name: &str) -> Result<SidecarReport, 
         .filter(|entry| entry.namespace == namespace && is_policy_name(&entry.name))
         .take(MAX_POLICIES_PER_POD);
 
-    let mut report = SidecarReport {
-        leader_token: document.leader_token,
-        ..SidecarReport::default()
-    };
+    let mut report = SidecarReport::default();
     for entry in entries {
         for reason in LossReason::ALL.map(LossReason::as_str) {
             if let Some(count) = entry.losses.get(reason) {
@@ -152,6 +149,11 @@ pub fn parse(body: &[u8], namespace: &str, name: &str) -> Result<SidecarReport, 
             }
         }
         report.policies.insert(entry.name.clone(), entry.into());
+    }
+
+    // A pod of the same name in another namespace may have taken over the address.
+    if !report.policies.is_empty() {
+        report.leader_token = document.leader_token;
     }
     Ok(report)
 }

@@ -87,3 +87,17 @@ proptest! {
         prop_assert!(!state.message.contains(char::is_control));
     }
 }
+
+#[test]
+fn the_leader_token_of_another_namespace_is_ignored() {
+    let policy = json!({"namespace": "shop", "name": "jobs", "generation": 1, "conditions": []});
+    let body = json!({"identity": "web-0", "leaderToken": 7, "policies": [policy]}).to_string();
+    let token_in = |namespace| {
+        parse(body.as_bytes(), namespace, "web-0")
+            .unwrap()
+            .leader_token
+    };
+
+    assert_eq!(token_in("shop"), Some(7));
+    assert_eq!(token_in("other"), None);
+}
