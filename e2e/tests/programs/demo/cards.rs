@@ -33,6 +33,12 @@ async fn only_pawl_orders_the_payments_and_leaves_the_pool_free() {
     assert_eq!(column("poolConnections"), [0, 10, 0, 0]);
     assert_eq!(column("sidecarConnections"), [0, 0, 0, 2]);
 
+    let seconds = rounds
+        .each_ref()
+        .map(|round| round["burstSeconds"].as_f64().unwrap());
+    let [_, row_lock, pending_row, pawl] = seconds;
+    assert!(pending_row < pawl.min(row_lock), "{seconds:?}");
+
     // A stall of the machine can delay some payments in any round.
     assert_eq!(exceeds("othersDelayed", 5), [false, true, false, false]);
     assert_eq!(column("othersDelayed")[1], 20);
