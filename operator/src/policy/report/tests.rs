@@ -90,7 +90,7 @@ proptest! {
 
 #[test]
 fn the_leader_token_of_another_namespace_is_ignored() {
-    let policy = json!({"namespace": "shop", "name": "jobs", "generation": 1, "conditions": []});
+    let policy = json!({"namespace": "shop", "name": "jobs", "state": "Serving"});
     let body = json!({"identity": "web-0", "leaderToken": 7, "policies": [policy]}).to_string();
     let token_in = |namespace| {
         parse(body.as_bytes(), namespace, "web-0")
