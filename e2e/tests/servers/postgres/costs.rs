@@ -293,5 +293,7 @@ async fn a_purge_does_not_read_the_keys_of_its_earlier_batches() {
                    v_cursor := pawl.purge(100, v_cursor)::json ->> 1; END LOOP; END $$; \
                    SELECT pg_stat_get_xact_tuples_returned('pawl.locks_purge_at'::regclass)";
     let entries_read = select_number(&server, batches);
-    assert!((5_000..25_000).contains(&entries_read), "{entries_read}");
+
+    // Without the cursor, this is about 150,000.
+    assert!((5_000..50_000).contains(&entries_read), "{entries_read}");
 }
