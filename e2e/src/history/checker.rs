@@ -71,7 +71,7 @@ pub fn find_violations(history: &[HistoryEntry], level: GuaranteeLevel) -> Vec<V
         })
         .collect();
 
-    let mut violations = check_resources(history);
+    let mut violations = check_resources(history, level);
     violations.extend(history.iter().filter_map(as_violation));
 
     let intervals = lease_intervals(history);
@@ -217,7 +217,7 @@ fn is_from_lost_hold(
 
 /// Checks that no resource applied a write with a stale token, or one that was based on a stale
 /// read.
-fn check_resources(history: &[HistoryEntry]) -> Vec<Violation> {
+fn check_resources(history: &[HistoryEntry], level: GuaranteeLevel) -> Vec<Violation> {
     let mut violations = Vec::new();
     // For each key, the token and the value of the last applied write.
     let mut resources: BTreeMap<&str, (u64, i64)> = BTreeMap::new();
@@ -237,7 +237,10 @@ fn check_resources(history: &[HistoryEntry]) -> Vec<Violation> {
                     tokens: (*last_token, *token),
                 });
             }
-            if value_read != current {
+            // While a policy moves, its two places can issue the same token in one millisecond. No
+            // resource can tell those holders apart.
+            let may_share_token = level == GuaranteeLevel::Liveness && token == last_token;
+            if value_read != current && !may_share_token {
                 violations.push(Violation::LostUpdate {
                     key: key.clone(),
                     values: (*current, *value_read),
