@@ -188,7 +188,15 @@ async fn the_authority_of_a_policy_cannot_vouch_for_a_token_service() {
     let service = RecordingServer::start(Some(&certificate), "403 No", "").await;
 
     let secrets = tempfile::tempdir().unwrap();
-    mount(secrets.path(), "ca", "ca.crt", &authority.certificate());
+    // Only an untrusted policy finds its files under the name of their Secret.
+    for directory in ["ca", ""] {
+        mount(
+            secrets.path(),
+            directory,
+            "ca.crt",
+            &authority.certificate(),
+        );
+    }
     let token_file = secrets.path().join("web-identity");
     std::fs::write(&token_file, TOKEN).unwrap();
 
