@@ -187,7 +187,7 @@ mod tests {
             (SCHEMA_VERSION, &*digest),
             (
                 1,
-                "1d6ba3f5cbb79b2c2de9eeaa4ba5123215641c6367e645b3c3fa7598cb7b4b3e"
+                "c5e0db877a531f38781050c911aa31dd691b10a83a8d9947caf0da46cbf74bba"
             ),
             "the SQL has changed. Before the first release, just update the digest. After it, also \
              raise SCHEMA_VERSION and the versions in the SQL, and decide how to migrate existing schemas."
