@@ -157,7 +157,7 @@ impl Comparison<'_> {
                 (
                     grants,
                     rate,
-                    format!("{rate:.0} grants/s, longest wait {wait_ms:.0} ms"),
+                    format!("{rate:.0} grants/s, max wait {wait_ms:.0} ms"),
                 )
             }
         };
