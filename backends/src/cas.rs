@@ -270,7 +270,8 @@ impl<S: Store> CasBackend<S> {
             .map(|stored| RecordSnapshot::parse(key, &stored))
             .transpose()
             .map_err(|error| {
-                unreadable_record_error(&self.store, &RecordName::Lock(key.clone()), &error)
+                let location = self.store.location(&RecordName::Lock(key.clone()));
+                unreadable_record_error(&location, &error)
             })?;
 
         let unchanged_since = self.now().saturating_sub(age);
@@ -306,7 +307,7 @@ impl<S: Store> CasBackend<S> {
         };
         self.local
             .record_heartbeat(id, &current)
-            .map_err(|error| unreadable_record_error(&self.store, &name, &error))
+            .map_err(|error| unreadable_record_error(&self.store.location(&name), &error))
     }
 
     /// Tries to write another process's heartbeat. Returns the record that the server has
@@ -518,27 +519,14 @@ impl<S: Store> Backend for CasBackend<S> {
     }
 }
 
-/// Builds the error for a record that cannot be parsed, including advice on how to fix it.
-pub(super) fn unreadable_record_error(
-    store: &impl Store,
-    name: &RecordName,
-    error: &RecordParseError,
-) -> BackendError {
-    let subject = match name {
-        RecordName::Lock(key) => format!("the record of {key}"),
-        RecordName::Heartbeat(_) => "the heartbeat of a holder".to_owned(),
-        RecordName::Sweep | RecordName::Floor => "the record of the policy".to_owned(),
-    };
-
-    let remedy = match error {
-        RecordParseError::UnsupportedFormat(_) => String::new(),
-        _ => format!(
-            "; stop the programs that use it, then remove it: {}",
-            store.removal_command(name)
-        ),
-    };
-
-    let message = format!("{subject} cannot be used: {error}{remedy}");
+/// Builds the error for a record that cannot be parsed, given its [location](Store::location).
+///
+/// It does not advise a deletion, because sidecars of another version may rely on the record.
+pub(super) fn unreadable_record_error(location: &str, error: &RecordParseError) -> BackendError {
+    let message = format!(
+        "{location} cannot be used and is left unchanged, because {error}: upgrade this sidecar, \
+         or see docs/compatibility.md"
+    );
     BackendError::not_applied(ErrorCategory::Config, message)
         .with_reason(status_reasons::VERSION_UNSUPPORTED)
 }

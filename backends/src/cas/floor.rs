@@ -36,7 +36,7 @@ impl CachedFloor {
         let cached = *self.0.lock();
         match cached {
             Some(token) => Ok(token),
-            None => Ok(self.refresh(store).await?.0),
+            None => Ok(self.refresh(store).await?.0.token),
         }
     }
 
@@ -44,32 +44,34 @@ impl CachedFloor {
     pub(crate) async fn refresh(
         &self,
         store: &impl Store,
-    ) -> Result<(u64, Option<RecordVersion>), BackendError> {
+    ) -> Result<(FloorRecord, Option<RecordVersion>), BackendError> {
         let stored = store.read(&RecordName::Floor).await?;
         let floor = stored
             .as_ref()
             .map(|stored| FloorRecord::parse(&stored.value))
             .transpose()
-            .map_err(|error| unreadable_record_error(store, &RecordName::Floor, &error))?;
+            .map_err(|error| unreadable_record_error(&store.location(&RecordName::Floor), &error))?
+            .unwrap_or_default();
 
         // The responses to concurrent reads may arrive in any order.
-        let token = floor.map_or(0, |floor| floor.token);
         let mut cached = self.0.lock();
-        *cached = (*cached).max(Some(token));
-        Ok((token, stored.map(|stored| stored.version)))
+        *cached = (*cached).max(Some(floor.token));
+        Ok((floor, stored.map(|stored| stored.version)))
     }
 
     /// Raises the stored floor to at least `token`. Returns false if another process wrote it
     /// concurrently.
     pub(crate) async fn raise(&self, store: &impl Store, token: u64) -> Result<bool, BackendError> {
-        let (current, version) = self.refresh(store).await?;
+        let (mut floor, version) = self.refresh(store).await?;
+        let current = floor.token;
         if current >= token {
             return Ok(true);
         }
 
+        floor.raise(token);
         let write = ConditionalWrite::new(
             &RecordName::Floor,
-            FloorRecord::new(token).encode(),
+            floor.encode(),
             version.as_ref(),
             current,
         );
@@ -127,7 +129,7 @@ impl<S: Store> CasBackend<S> {
             let is_verified = match (&unverified.response, floor) {
                 (AcquireResponse::Granted(granted), Some(floor)) => {
                     let (floor, _version) = floor.refresh(&self.store).await?;
-                    granted.token.get() > floor
+                    granted.token.get() > floor.token
                 }
                 _ => true,
             };

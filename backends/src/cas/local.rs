@@ -277,7 +277,7 @@ impl LocalState {
 
         let is_unchanged = !request.needs_new_token
             && !request.bypasses_heartbeat
-            && claim.vacancy == request.vacancy
+            && claim.vacancy() == request.vacancy
             && claim.ttl >= request.ttl.as_duration()
             && claim.owner == request.owner;
         let is_attached = state.heartbeats.is_current(claim.heartbeat?, claim.ttl);

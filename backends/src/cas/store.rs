@@ -315,9 +315,8 @@ pub trait Store: Send + Sync + 'static {
         false
     }
 
-    /// Returns the command with which an administrator can delete a record, for use in error
-    /// messages.
-    fn removal_command(&self, name: &RecordName) -> String;
+    /// Says where the server keeps a record, such as `the node /pawl/a`, for error messages.
+    fn location(&self, name: &RecordName) -> String;
 
     /// Reads a record. Returns `None` if it does not exist.
     fn read(

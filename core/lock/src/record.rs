@@ -21,7 +21,7 @@
 //!
 //! # Format
 //! Records are stored as JSON, which `docs/development/servers.md` describes. A record with a newer
-//! [`FORMAT_VERSION`] is rejected and never rewritten. Unknown fields are preserved.
+//! [`FORMAT_VERSION`] is rejected and never rewritten. [`Additions`] are preserved.
 
 use std::{sync::Arc, time::Duration};
 
@@ -62,6 +62,10 @@ pub const MAX_RECORD_BYTES: usize = 260_000;
 /// The number of random low bits in a [`LockRecord::revision`].
 const REVISION_RANDOM_BITS: u32 = 20;
 
+/// The fields that a later version of Pawl has added to a stored value. Whoever rewrites the value
+/// must keep them (invariant: Neighbouring versions work together).
+pub type Additions = Map<String, Value>;
+
 /// The stored state of one key.
 #[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -90,9 +94,8 @@ pub struct LockRecord {
     /// The runs of the key that have succeeded.
     #[serde(default, skip_serializing_if = "codec::is_default")]
     mark: Option<Box<StoredMark>>,
-    /// Fields written by a newer version of Pawl, which are preserved.
     #[serde(flatten)]
-    unknown: Map<String, Value>,
+    additions: Additions,
 }
 
 /// An attempt's hold or queue entry in a [`LockRecord`].
@@ -162,7 +165,7 @@ pub struct Claim {
     pub may_idle: bool,
     /// Why the hold is kept, if its lease was lost.
     #[serde(default, skip_serializing_if = "codec::is_default")]
-    pub vacancy: Option<Vacancy>,
+    vacancy: Option<StoredVacancy>,
     /// The heartbeat that extends the hold, if any.
     #[serde(default, skip_serializing_if = "codec::is_default")]
     pub heartbeat: Option<HeartbeatId>,
@@ -175,9 +178,16 @@ pub struct Claim {
         skip_serializing_if = "codec::is_default"
     )]
     pub min_hold_until_ms: Option<i64>,
-    /// Fields written by a newer version of Pawl, which are preserved.
     #[serde(flatten)]
-    unknown: Map<String, Value>,
+    additions: Additions,
+}
+
+/// A [`Vacancy`], or the name of one that only a later version knows.
+#[derive(Clone, PartialEq, Debug, Serialize, Deserialize)]
+#[serde(untagged)]
+enum StoredVacancy {
+    Known(Vacancy),
+    Later(String),
 }
 
 /// Converts a record to and from the bytes in the store.
@@ -205,13 +215,13 @@ pub struct RecordVersion(pub Arc<str>);
 #[derive(Debug, thiserror::Error)]
 pub enum RecordParseError {
     /// The record has another format version, so a newer version of Pawl wrote it.
-    #[error("it has the format {0}, and this version of Pawl knows {FORMAT_VERSION}: upgrade")]
+    #[error("it has the format {0}, and this version of Pawl knows only {FORMAT_VERSION}")]
     UnsupportedFormat(u32),
     /// The value was not written by Pawl, or has been edited.
-    #[error("it is not a record of Pawl: {0}")]
+    #[error("this version of Pawl cannot parse it: {0}")]
     Malformed(#[from] serde_json::Error),
     /// The value is larger than [`MAX_RECORD_BYTES`].
-    #[error("it is not a record of Pawl: it has {0} bytes, more than {MAX_RECORD_BYTES}")]
+    #[error("it has {0} bytes, more than {MAX_RECORD_BYTES}")]
     TooLarge(usize),
     /// The record belongs to another key. Either it was copied, or two keys have the same hash.
     #[error("it belongs to the key {0:?}")]
@@ -240,7 +250,7 @@ impl Default for LockRecord {
             is_provisional: false,
             claims: Vec::new(),
             mark: None,
-            unknown: Map::new(),
+            additions: Additions::new(),
         }
     }
 }
@@ -297,7 +307,7 @@ impl Claim {
             vacancy: None,
             heartbeat: None,
             min_hold_until_ms: None,
-            unknown: Map::new(),
+            additions: Additions::new(),
         }
     }
 
@@ -307,6 +317,15 @@ impl Claim {
         self.ttl = self.ttl.max(ttl.as_duration());
         self.owner = owner.clone();
         self.extended_ms = Some(wall_ms);
+    }
+
+    /// Returns why the hold is kept, if its lease was lost. An unknown reason counts as a
+    /// reservation, which lets no caller skip its work.
+    pub fn vacancy(&self) -> Option<Vacancy> {
+        self.vacancy.as_ref().map(|stored| match stored {
+            StoredVacancy::Known(vacancy) => *vacancy,
+            StoredVacancy::Later(_) => Vacancy::Reserved,
+        })
     }
 
     /// Returns whether the claim is a hold instead of a queue entry.
@@ -325,21 +344,30 @@ impl Claim {
 }
 
 /// The highest token of all deleted records, which keeps tokens increasing after a sweep.
-#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
 pub struct FloorRecord {
     format: u32,
     /// Every later grant has a token larger than this.
     pub token: u64,
+    #[serde(flatten)]
+    additions: Additions,
 }
 
 impl RecordCodec for FloorRecord {}
 
-impl FloorRecord {
-    /// Creates a record with `token` as the floor.
-    pub const fn new(token: u64) -> Self {
+impl Default for FloorRecord {
+    fn default() -> Self {
         Self {
             format: FORMAT_VERSION,
-            token,
+            token: 0,
+            additions: Additions::new(),
         }
+    }
+}
+
+impl FloorRecord {
+    /// Raises the floor to `token`, unless it is already higher.
+    pub fn raise(&mut self, token: u64) {
+        self.token = self.token.max(token);
     }
 }

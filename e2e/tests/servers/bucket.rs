@@ -239,13 +239,13 @@ async fn a_deleted_or_invalid_object_is_noticed() {
         .await;
 
     for (value, expected) in [
-        (r#"{"format":1,"#.to_owned(), "not a record of Pawl"),
+        (r#"{"format":1,"#.to_owned(), "cannot parse it"),
         (" ".repeat(MAX_RECORD_BYTES + 1), "bytes, more than"),
     ] {
         server.request("PUT", &path, &value).unwrap();
         let error = a.expect_error(&acquire_request(KEY)).await.to_string();
         assert!(
-            error.contains(expected) && error.ends_with(&format!("aws s3 rm s3://locks/{object}")),
+            error.contains(expected) && error.contains(&format!("s3://locks/{object}")),
             "{error}"
         );
         assert_eq!(server.request("GET", &path, ""), Some(value));

@@ -243,15 +243,10 @@ impl Store for BucketStore {
         true
     }
 
-    fn removal_command(&self, name: &RecordName) -> String {
+    fn location(&self, name: &RecordName) -> String {
         let (scheme, bucket) = self.client.scheme_and_bucket();
         let path = self.object_path(name);
-
-        match scheme {
-            "gs" => format!("gcloud storage rm gs://{bucket}/{path}"),
-            "az" => format!("az storage blob delete -c {bucket} -n {path}"),
-            _ => format!("aws s3 rm s3://{bucket}/{path}"),
-        }
+        format!("the object {scheme}://{bucket}/{path}")
     }
 
     async fn read(&self, name: &RecordName) -> Result<Option<StoredRecord>, BackendError> {

@@ -272,7 +272,7 @@ impl EtcdStore {
         let mut state = self.scope_state.lock();
         *state = state
             .parse_response(kvs)
-            .map_err(|error| unreadable_record_error(self, &RecordName::Floor, &error.into()))?;
+            .map_err(|error| unreadable_record_error(&self.location(&RecordName::Floor), &error))?;
         Ok(state.clone())
     }
 
@@ -325,10 +325,9 @@ impl Store for EtcdStore {
         self.ensure_may_grant(&self.session().await?).await
     }
 
-    fn removal_command(&self, name: &RecordName) -> String {
+    fn location(&self, name: &RecordName) -> String {
         let key = keys::record_key(&self.config.scope, name);
-        let key = String::from_utf8_lossy(&key).replace('\'', r"'\''");
-        format!("etcdctl del '{key}'")
+        format!("the etcd key {}", String::from_utf8_lossy(&key))
     }
 
     async fn read(&self, name: &RecordName) -> Result<Option<StoredRecord>, BackendError> {

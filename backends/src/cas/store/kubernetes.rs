@@ -78,9 +78,9 @@ impl Store for KubernetesStore {
         self.config.budget.admit(&self.config.clock).await
     }
 
-    fn removal_command(&self, name: &RecordName) -> String {
+    fn location(&self, name: &RecordName) -> String {
         format!(
-            "kubectl delete lease -n {} {}",
+            "the Lease {}/{}",
             self.config.namespace,
             self.lease_mapper.lease_name(name)
         )

@@ -122,8 +122,8 @@ impl Store for ScopedMemoryStore {
         Duration::ZERO
     }
 
-    fn removal_command(&self, _: &RecordName) -> String {
-        "restart the sidecar".to_owned()
+    fn location(&self, _: &RecordName) -> String {
+        "a record in memory".to_owned()
     }
 
     async fn read(&self, name: &RecordName) -> Result<Option<StoredRecord>, BackendError> {

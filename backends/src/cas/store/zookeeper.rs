@@ -16,7 +16,7 @@ use pawl_kit::clock::Clock;
 use pawl_lock::{
     BackendError,
     backend::{BackendProfile, Finding},
-    record::{FloorRecord, RecordCodec as _, RecordVersion},
+    record::{RecordCodec as _, RecordVersion},
 };
 
 use super::{ConditionalWrite, RecordName, RecordPage, Store, StoredRecord, WriteResult};
@@ -224,8 +224,8 @@ impl Store for ZookeeperStore {
         self.watched.lock().contains_key(&self.record_path(name))
     }
 
-    fn removal_command(&self, name: &RecordName) -> String {
-        format!("zkCli.sh delete {}", self.record_path(name))
+    fn location(&self, name: &RecordName) -> String {
+        format!("the node {}", self.record_path(name))
     }
 
     async fn read(&self, name: &RecordName) -> Result<Option<StoredRecord>, BackendError> {
@@ -397,13 +397,14 @@ impl Store for ZookeeperStore {
         floor: u64,
     ) -> Result<(), BackendError> {
         let session = self.connections.connection().await?;
-        let scope_node = session.scope_node();
+        let (scope_node, mut value) = session.scope_node_and_value();
+        value.raise(floor);
 
         // Each successful batch increments the version of the scope's node. The records' versions
         // stay valid as long as nothing else changes that node.
         let mut scope_version = scope_node.version;
         for batch in records.chunks(BATCH_SIZE) {
-            let data = FloorRecord::new(floor.max(scope_node.floor)).encode();
+            let data = value.encode();
             let mut ops = vec![ZookeeperOp::SetData {
                 path: self.scope_path(),
                 data,

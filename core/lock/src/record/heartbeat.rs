@@ -20,7 +20,7 @@ use std::{collections::HashMap, time::Duration};
 
 use serde::{Deserialize, Serialize};
 
-use super::{FORMAT_VERSION, RecordCodec, RecordVersion, codec};
+use super::{Additions, FORMAT_VERSION, RecordCodec, RecordVersion, codec};
 use crate::Instant;
 
 /// The id of a heartbeat: a random number below 2^53 that is never reused.
@@ -51,6 +51,8 @@ pub struct HeartbeatRecord {
     pub written_ms: i64,
     /// A random number that makes the contents of every write unique.
     salt: u64,
+    #[serde(flatten)]
+    additions: Additions,
 }
 
 /// A conditional write of a heartbeat record, for the backend to send.
@@ -223,7 +225,7 @@ impl HeartbeatTable {
             is_stopped: true,
             written_ms: wall_ms,
             salt: random,
-            ..known.record
+            ..known.record.clone()
         };
         let version = Some(known.version.clone());
         Some(HeartbeatWrite {
@@ -249,6 +251,7 @@ impl HeartbeatTable {
             is_stopped: false,
             written_ms: wall_ms,
             salt: random,
+            additions: Additions::new(),
         };
         HeartbeatWrite {
             id,
@@ -338,6 +341,7 @@ impl HeartbeatTable {
             is_stopped: false,
             written_ms: wall_ms,
             salt: random,
+            additions: Additions::new(),
         };
         Some(HeartbeatWrite {
             id: own.id,

@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{LockRecord, RecordUpdate, codec};
+use super::{Additions, LockRecord, RecordUpdate, codec};
 use crate::{
     FencingToken, Occurrence, Owner,
     lease::LockMode,
@@ -28,6 +28,8 @@ pub(super) struct StoredMark {
     since_ms: i64,
     #[serde(rename = "done")]
     list: OccurrenceList,
+    #[serde(flatten)]
+    additions: Additions,
 }
 
 impl LockRecord {
@@ -83,7 +85,8 @@ impl RecordUpdate<'_> {
                 owner,
                 keep,
             } => {
-                let mut list = earlier.map(|mark| mark.list).unwrap_or_default();
+                let kept = earlier.map(|mark| (mark.list, mark.additions));
+                let (mut list, additions) = kept.unwrap_or_default();
                 list.add(OccurrenceDigest::of(occurrence), self.wall_ms_after(*keep));
 
                 self.record.mark = Some(Box::new(StoredMark {
@@ -92,6 +95,7 @@ impl RecordUpdate<'_> {
                     token,
                     since_ms: self.context.wall_ms,
                     list,
+                    additions,
                 }));
                 self.is_changed = true;
             }

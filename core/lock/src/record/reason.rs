@@ -12,7 +12,7 @@ impl UpdateContext<'_> {
     pub(super) fn hold_reason(&self, hold: &Claim) -> BusyReason {
         if hold.min_hold_until_ms.is_some() {
             BusyReason::MinHold
-        } else if let Some(vacancy) = hold.vacancy {
+        } else if let Some(vacancy) = hold.vacancy() {
             vacancy.into()
         } else if self.is_overdue(hold) {
             BusyReason::Overdue

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::{FORMAT_VERSION, RecordCodec, codec};
+use super::{Additions, FORMAT_VERSION, RecordCodec, codec};
 
 /// The shortest interval between sweeps, unless `unused_after` is very short.
 const MIN_INTERVAL: Duration = Duration::from_mins(1);
@@ -42,6 +42,8 @@ pub struct SweepRecord {
     pub kept: u32,
     /// The number of unused records that the sweep has found.
     pub unused: u32,
+    #[serde(flatten)]
+    additions: Additions,
 }
 
 impl RecordCodec for SweepRecord {}
@@ -56,6 +58,7 @@ impl Default for SweepRecord {
             cursor: None,
             kept: 0,
             unused: 0,
+            additions: Additions::new(),
         }
     }
 }
@@ -82,11 +85,10 @@ impl SweepRecord {
     /// Starts a new sweep, unless there is an unfinished one.
     pub fn start(&mut self) {
         if !self.is_running {
-            *self = Self {
-                interval: self.interval,
-                is_running: true,
-                ..Self::default()
-            };
+            self.is_running = true;
+            self.cursor = None;
+            self.kept = 0;
+            self.unused = 0;
         }
     }
 

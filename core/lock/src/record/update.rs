@@ -5,7 +5,7 @@
 use std::time::Duration;
 
 use super::{
-    CapacityError, Claim, LockRecord, REVISION_RANDOM_BITS, WallClockBounds,
+    CapacityError, Claim, LockRecord, REVISION_RANDOM_BITS, StoredVacancy, WallClockBounds,
     expiry::{HeartbeatQuery, RecordObservations},
     heartbeat::HeartbeatTable,
 };
@@ -305,8 +305,8 @@ impl<'a> RecordUpdate<'a> {
         let claim = &mut self.record.claims[index];
         claim.extend(request.ttl, &request.owner, self.context.wall_ms);
         claim.token = new_token.unwrap_or(claim.token);
-        if request.vacancy.is_some() {
-            claim.vacancy = request.vacancy;
+        if let Some(vacancy) = request.vacancy {
+            claim.vacancy = Some(StoredVacancy::Known(vacancy));
             claim.may_idle = false;
         }
         self.mark_written(index);

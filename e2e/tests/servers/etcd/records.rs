@@ -115,7 +115,7 @@ async fn records_are_json_and_unknown_fields_are_preserved() {
     record["format"] = 2.into();
     for (value, expected) in [
         (record.to_string(), "has the format 2"),
-        ("hello".to_owned(), "not a record of Pawl"),
+        ("hello".to_owned(), "cannot parse it"),
     ] {
         put_record(&server, value.as_bytes()).await;
         for sidecar in [&a, &b] {

@@ -86,9 +86,9 @@ async fn an_edited_object_is_an_error() {
     let other_keys_record =
         r#"{"format":1,"key":"report/weekly","revision":1,"writtenMs":1,"token":1,"claims":[]}"#;
     let edits = [
-        (json!("not JSON"), "not a record of Pawl"),
+        (json!("not JSON"), "cannot parse it"),
         // A Lease of another program has no record.
-        (Value::Null, "not a record of Pawl"),
+        (Value::Null, "cannot parse it"),
         (json!(other_keys_record), "report/weekly"),
     ];
 
@@ -111,10 +111,7 @@ async fn an_edited_object_is_an_error() {
                 "{expected} {value}"
             );
             assert!(error.to_string().contains(expected), "{error}");
-            assert!(
-                error.to_string().contains("kubectl delete lease -n team-"),
-                "{error}"
-            );
+            assert!(error.to_string().contains("the Lease team-"), "{error}");
         }
 
         namespace.delete_lease().await;

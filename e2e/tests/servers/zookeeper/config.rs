@@ -139,7 +139,7 @@ async fn a_foreign_node_is_refused_with_the_command_that_removes_it() {
 
     let error = sidecar.expect_error(&attempt()).await.to_string();
     assert!(
-        error.ends_with("zkCli.sh deleteall /foreign/%3Dshop"),
+        error.contains("the node /foreign/%3Dshop cannot be used"),
         "{error}"
     );
 }

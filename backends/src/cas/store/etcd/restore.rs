@@ -23,7 +23,7 @@ const MIN_REMAINING_PAUSE: Duration = Duration::from_millis(500);
 
 /// The last restore for which a sidecar has paused grants. It is all zeros if there was none.
 #[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub(super) struct HandledRestore {
     /// Larger than that of any earlier restore that its writer knew of, and otherwise the server's
     /// time in milliseconds since the Unix epoch.

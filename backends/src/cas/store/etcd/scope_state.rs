@@ -3,8 +3,7 @@
 //! | name | key | lease | value |
 //! |---|---|---|---|
 //! | base key | `pawl/base/<scope>\|` | none | a [`BaseValue`] as JSON |
-//! | pause marker | `pawl/base/<scope>\|quiet/<ttl>` | that ttl | its expected end, in Unix
-//! milliseconds |
+//! | pause marker | `pawl/base/<scope>\|quiet/<ttl>` | that ttl | its expected end, in Unix ms |
 //!
 //! Every write compares the revision of the base key, which changes when a sweep raises the floor
 //! before it deletes unused records. Pause markers are written after a restore, and no grant
@@ -12,6 +11,7 @@
 
 use std::time::Duration;
 
+use pawl_lock::record::{Additions, FORMAT_VERSION, RecordCodec, RecordParseError};
 use serde::{Deserialize, Serialize};
 
 use super::{
@@ -33,15 +33,20 @@ pub(super) struct ScopeState {
 }
 
 /// The value of the base key.
-#[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[derive(Clone, Default, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 struct BaseValue {
+    format: u32,
     /// The id of the cluster that the scope was written to.
     cluster: u64,
     /// The highest fencing token of all deleted records.
     floor: u64,
     last_restore: HandledRestore,
+    #[serde(flatten)]
+    additions: Additions,
 }
+
+impl RecordCodec for BaseValue {}
 
 impl ScopeState {
     pub(super) fn new(scope: &Scope) -> Self {
@@ -61,8 +66,8 @@ impl ScopeState {
     /// Parses the response to [`Self::read_request`] into a new snapshot of the same scope.
     ///
     /// # Errors
-    /// Fails if the base key has a value that Pawl did not write. Ignoring it could lose the floor.
-    pub(super) fn parse_response(&self, kvs: Vec<KeyValue>) -> serde_json::Result<Self> {
+    /// Fails if the base key cannot be parsed. Ignoring it could lose the floor.
+    pub(super) fn parse_response(&self, kvs: Vec<KeyValue>) -> Result<Self, RecordParseError> {
         let mut state = Self {
             revision: 0,
             value: BaseValue::default(),
@@ -73,7 +78,7 @@ impl ScopeState {
         for kv in kvs {
             if kv.key == state.base_key() {
                 state.revision = kv.mod_revision;
-                state.value = serde_json::from_slice(&kv.value)?;
+                state.value = BaseValue::parse(&kv.value)?;
             } else {
                 let until_ms = serde_json::from_slice(&kv.value).unwrap_or(0);
                 state.paused_until_ms = state.paused_until_ms.max(Some(until_ms));
@@ -139,14 +144,15 @@ impl ScopeState {
     /// Builds the operation that writes the base key for this cluster. It never lowers the floor.
     pub(super) fn put_base_key(&self, cluster_id: u64, floor: u64) -> Op {
         let value = BaseValue {
+            format: FORMAT_VERSION,
             cluster: cluster_id,
             floor: floor.max(self.value.floor),
-            ..self.value
+            ..self.value.clone()
         };
 
         Op::Put(PutRequest {
             key: self.base_key(),
-            value: serde_json::to_vec(&value).expect("a struct of integers always serializes"),
+            value: value.encode(),
             lease: 0,
         })
     }

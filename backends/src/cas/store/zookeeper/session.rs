@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use pawl_kit::secrets::Fingerprint;
 use pawl_lock::{
     BackendError,
-    backend::{CallOutcome, ErrorCategory, status_reasons},
+    backend::{CallOutcome, ErrorCategory},
     record::{FloorRecord, RecordCodec as _, RecordVersion},
 };
 use tokio::time::timeout;
@@ -28,6 +28,7 @@ use crate::{
     cas::{
         server_clock::{ServerClock, ServerTime},
         store::StoredRecord,
+        unreadable_record_error,
     },
     connection::{manager::Dialer, response_timeout::ResponseTimeout},
 };
@@ -50,7 +51,7 @@ pub(super) struct ZookeeperSession {
     pub(super) connection: ZookeeperConnection,
     /// A random number that ties record versions to this session. It is not ZooKeeper's session id.
     id: u64,
-    scope_node: Mutex<ScopeNode>,
+    scope_node: Mutex<(ScopeNode, FloorRecord)>,
 }
 
 /// The state of the scope's node, which is the parent of the shards and stores the floor.
@@ -152,7 +153,7 @@ impl ZookeeperDialer {
             let shards = (0..SHARD_COUNT).map(|shard| format!("{scope_path}/{shard:x}"));
             let create = |path: String| ZookeeperOp::Create {
                 data: if path == *scope_path {
-                    FloorRecord::new(0).encode()
+                    FloorRecord::default().encode()
                 } else {
                     Vec::new()
                 },
@@ -183,7 +184,12 @@ impl ZookeeperDialer {
 impl ZookeeperSession {
     /// Returns the scope's node as it was last read.
     pub(super) fn scope_node(&self) -> ScopeNode {
-        *self.scope_node.lock()
+        self.scope_node.lock().0
+    }
+
+    /// Like [`Self::scope_node`], but also returns the node's whole value.
+    pub(super) fn scope_node_and_value(&self) -> (ScopeNode, FloorRecord) {
+        self.scope_node.lock().clone()
     }
 
     /// Updates the cached state of the scope's node from the reply to a read of it, and returns
@@ -201,17 +207,14 @@ impl ZookeeperSession {
             ));
         };
 
-        let floor = FloorRecord::parse(&data).map_err(|error| {
-            let message = format!("the node {path} cannot be used: {error}; stop the programs that use it, then remove it: zkCli.sh deleteall {path}");
-            BackendError::not_applied(ErrorCategory::Config, message)
-                .with_reason(status_reasons::VERSION_UNSUPPORTED)
-        })?;
+        let floor = FloorRecord::parse(&data)
+            .map_err(|error| unreadable_record_error(&format!("the node {path}"), &error))?;
 
         let scope_node = ScopeNode {
             version,
             floor: floor.token,
         };
-        *self.scope_node.lock() = scope_node;
+        *self.scope_node.lock() = (scope_node, floor);
         Ok(scope_node)
     }
 

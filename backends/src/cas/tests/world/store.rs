@@ -202,7 +202,7 @@ impl Store for SimulatedStore {
         !self.world.plan.has_watches
     }
 
-    fn removal_command(&self, _: &RecordName) -> String {
+    fn location(&self, _: &RecordName) -> String {
         String::new()
     }
 
