@@ -218,9 +218,8 @@ impl RedisBackendError {
             // Nothing was applied, because scripts read a value before they write it.
             "PAWLFORMAT" | "WRONGTYPE" => not_applied(
                 Config,
-                "the Redis server has a value of an unknown format under the name of this lock, and it is left unchanged: run one \
-                 version of Pawl in all sidecars that share the key, or stop the program that wrote it and delete it (\"Names\" \
-                 in docs/backends/redis.md has them)",
+                "the Redis server has a value of an unknown format for this lock, which is left \
+                 unchanged: upgrade this sidecar, or see docs/compatibility.md",
             )
             .map(|classified| classified.with_reason(status_reasons::VERSION_UNSUPPORTED)),
             // A script may fail on a forbidden command after earlier commands have taken effect.

@@ -90,8 +90,9 @@ fn parse_holder(text: &str) -> Option<Holder> {
         reason: match state {
             "0" | "1" => BusyReason::Held,
             "2" => BusyReason::LockDelay,
-            "3" => BusyReason::Reserved,
             "4" => BusyReason::MinHold,
+            // The states from 5 on are left to later versions.
+            "3" | "5" | "6" | "7" | "8" | "9" => BusyReason::Reserved,
             _ => return None,
         },
     })

@@ -34,8 +34,9 @@ if new_digest then
   end
 end
 
+local additions = new_digest and mark and mark.additions or ''
 local lines = {
-  FORMAT .. ' ' .. lease_token .. ' ' .. now_text, owner or '', occurrence or '',
+  FORMAT .. additions .. ' ' .. lease_token .. ' ' .. now_text, owner or '', occurrence or '',
   table.concat(list, ' '),
 }
 -- Some servers would format a large, round number with an exponent, so pass it as a string.

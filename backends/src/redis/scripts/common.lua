@@ -11,29 +11,34 @@ local MIN_HOLD_ID = '0'
 local MAX_FLOOR_LEAD = 100
 
 -- The fields of the head, set by load_head(). `expired` is the hold that expired last.
-local token, has_entries, exclusive, expired
+local head_additions, token, has_entries, exclusive, expired
 local is_changed
 
 local function raise_format_error()
   error(redis.error_reply('PAWLFORMAT the key has an unknown format'))
 end
 
+-- Fail before any write if the floors have another type.
+if FLOORS then call('ZCARD', FLOORS) end
+
 -- Parses an ENTRY. `member` is its member in ENTRIES, if it is stored there.
 local function parse_entry(text, kind, member)
-  local expiry, since, extra, state, mode, ttl, id, channel, owner =
-    match(text, '^(%d+) (%d+) (%S+) (%d) ([xs]) (%d+) (%x+) (%x+) (.*)')
+  local expiry, additions, since, extra, state, mode, ttl, id, channel, owner =
+    match(text or '', '^(%d+)%f[; ](%S*) (%d+) (%S+) (%d) ([xs]) (%d+) (%x+) (%x+) (.*)')
   if not expiry then raise_format_error() end
 
   return {
     text = text, kind = kind, member = member, expiry = expiry + 0, since = since, extra = extra,
     state = state, mode = mode, ttl = ttl, id = id, channel = channel, owner = owner,
+    additions = additions,
   }
 end
 
 -- Parses the value of HEAD, which is false if the key does not exist.
 local function load_head(head)
   local more, entry
-  token, more, entry = match(head or 'pawl1 0 -', '^pawl1 (%d+) ([+-]) ?(.*)')
+  head_additions, token, more, entry =
+    match(head or 'pawl1 0 -', '^pawl1%f[; ](%S*) (%d+) ([+-]) ?(.*)')
   if not token then raise_format_error() end
 
   is_changed, has_entries, exclusive, expired =
@@ -81,7 +86,7 @@ local function save_head()
   end
 
   local entry = exclusive or expired
-  local head = FORMAT .. ' ' .. token .. (has_entries and ' +' or ' -')
+  local head = FORMAT .. head_additions .. ' ' .. token .. (has_entries and ' +' or ' -')
     .. (entry and ' ' .. entry.text or '')
   call('SET', HEAD, head, 'PX', lifetime .. '')
   is_changed = false
@@ -99,8 +104,8 @@ local function write_entry(entry)
 
   local expiry = entry.expiry .. ''
   entry.text = table.concat({
-    expiry, entry.since, entry.extra, entry.state, entry.mode, entry.ttl, entry.id, entry.channel,
-    entry.owner,
+    expiry .. entry.additions, entry.since, entry.extra, entry.state, entry.mode, entry.ttl,
+    entry.id, entry.channel, entry.owner,
   }, ' ')
   if entry.kind == HOLD and entry.mode == 'x' then
     exclusive = entry

@@ -17,11 +17,14 @@ local function load_mark()
   local stored = call('GET', MARK)
   if not stored then return nil end
 
-  local mark_token, since, owner, occurrence, list =
-    match(stored, '^pawl1 (%d+) (%d+)\n([^\n]*)\n([^\n]*)\n([%x ]*)$')
+  local additions, mark_token, since, owner, occurrence, list =
+    match(stored, '^pawl1%f[; ](%S*) (%d+) (%d+)\n([^\n]*)\n([^\n]*)\n([%x ]*)$')
   if not mark_token then raise_format_error() end
 
-  return { token = mark_token, since = since, owner = owner, occurrence = occurrence, list = list }
+  return {
+    additions = additions, token = mark_token, since = since, owner = owner,
+    occurrence = occurrence, list = list,
+  }
 end
 
 -- Iterates over the digest and the expiry of each occurrence.

@@ -26,6 +26,11 @@
 --          that only keeps the key closed has 2 during a lock delay, 3 until its former owner's
 --          expiry, and 4 for the rest of its minHold.
 --
+-- A later version may append ADDITIONS, ";NAME=VALUE" without whitespace, to the first field of a
+-- HEAD, an ENTRY or a mark. Every rewrite keeps them, and the fast paths do not match such a head.
+-- The head's format number also covers ENTRIES. FLOORS has none, because reading it would cost each
+-- acquire a command. Another format of it must have another Redis type.
+--
 -- Times are milliseconds on the server's clock. Lua formats numbers of up to 14 digits exactly, but
 -- formatting costs almost as much as a command. So a number that was read as a string is written
 -- back as that string.

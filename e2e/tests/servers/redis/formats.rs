@@ -33,7 +33,10 @@ fn assert_unsupported_format(error: &BackendError) {
         ),
         "{error}"
     );
-    assert!(error.to_string().contains("run one version"), "{error}");
+    assert!(
+        error.to_string().contains("upgrade this sidecar"),
+        "{error}"
+    );
 }
 
 #[tokio::test]
