@@ -67,7 +67,7 @@ pub use config::{
     SourceError, TlsSource,
 };
 pub use endpoint::{Endpoint, InvalidEndpoint};
-pub use schema::schema_sql;
+pub use schema::{SCHEMA_REVISION, schema_sql};
 
 mod advisory;
 mod calls;

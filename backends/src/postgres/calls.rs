@@ -20,6 +20,7 @@ use super::{
     errors::PostgresError,
     key::{decode_owner, encode_key, encode_owner},
     own_holds::HeartbeatRowId,
+    schema::SCHEMA_REVISION,
 };
 
 /// A call to one of the SQL functions. [`Self::sql`] gives the function's name, and the files in
@@ -107,7 +108,7 @@ impl SqlCall {
         // `coalesce` only has a second argument for `Acquire` and `Poll`, where it runs the general
         // function if the fast path returns NULL.
         (
-            format!("coalesce(\"pawl\".{call})"),
+            format!("\"pawl\".check_revision({SCHEMA_REVISION}, coalesce(\"pawl\".{call}))"),
             format!("\"pawl\".commit_as({is_durable})"),
         )
     }
@@ -229,7 +230,7 @@ impl HoldResponse {
                 remote_waiter: self.remote_waiter(),
             }),
             (None, None) => AcquireResponse::Busy(BusyInfo {
-                reason: parse_reason(self.reason.as_deref().unwrap_or_default())?,
+                reason: parse_reason(&self.reason.ok_or(PostgresError::Protocol("no reason"))?),
                 holder: self.holder.map(EncodedHolder::decode).transpose()?,
                 ahead: self.ahead,
                 retry_in: self.retry_ms.map(Duration::from_millis),
@@ -250,7 +251,7 @@ impl EncodedHolder {
             held_for: Some(Duration::from_millis(held_ms)),
             expires_in: Some(Duration::from_millis(remaining_ms)),
             may_be_idle,
-            reason: parse_reason(&reason)?,
+            reason: parse_reason(&reason),
         })
     }
 }
@@ -475,8 +476,9 @@ impl Connection {
     }
 }
 
-fn parse_reason(name: &str) -> Result<BusyReason, PostgresError> {
-    BusyReason::from_name(name).ok_or(PostgresError::Protocol("a reason"))
+/// A reason that only a later version knows counts as a reservation.
+fn parse_reason(name: &str) -> BusyReason {
+    BusyReason::from_name(name).unwrap_or(BusyReason::Reserved)
 }
 
 pub(super) fn to_millis(duration: Duration) -> i64 {

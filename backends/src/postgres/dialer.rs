@@ -83,22 +83,29 @@ impl PostgresDialer {
     ) -> Result<PostgresSession, BackendError> {
         let setup = async {
             let raw = cluster::connect(&self.context).await?;
-            self.set_up_session(raw, closed).await
+            let session = self.set_up_session(raw, closed).await?;
+
+            // If this starts a recovery pause, the health check reports it.
+            let mut recorded = session.record_max_ttl().await;
+            if recorded
+                .as_ref()
+                .is_err_and(PostgresError::is_schema_outdated)
+            {
+                let config = &self.context.config;
+                let has_tables = true;
+                let was_used = true;
+                schema::ensure_installed(&session.client, config, has_tables, was_used).await?;
+                recorded = session.record_max_ttl().await;
+            }
+            recorded.map(|_pause_ms| session)
         };
-        let session = setup
-            .await
-            .map_err(|error| self.context.backend_error(error))?;
 
-        // If this starts a recovery pause, the health check reports it.
-        session
-            .record_max_ttl()
+        setup
             .await
-            .map_err(|error| self.context.backend_error(error))?;
-
-        Ok(session)
+            .map_err(|error| self.context.backend_error(error))
     }
 
-    /// Checks the server, applies the session settings, and creates the schema if it is missing.
+    /// Checks the server, applies the session settings, and creates or upgrades the schema.
     ///
     /// This takes as few round trips as possible, because leases may be waiting for the connection.
     async fn set_up_session(

@@ -12,6 +12,11 @@ use tokio_postgres::error::{DbError, Severity, SqlState};
 use super::config::SourceError;
 use crate::connection::dns::LookupError;
 
+/// The SQLSTATE with which `check_revision` refuses a sidecar that is too old for the schema.
+const SIDECAR_OUTDATED: &str = "PW001";
+/// The SQLSTATE with which it refuses a sidecar that has a later revision than the schema.
+const SCHEMA_OUTDATED: &str = "PW002";
+
 /// An error that occurred while connecting or during a call.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum PostgresError {
@@ -73,18 +78,19 @@ pub(super) enum PostgresError {
          the sidecar's login: drop that trigger"
     )]
     UnknownTrigger { schema: String, trigger: String },
-    /// The installed schema has a version that this sidecar does not support.
+    /// The schema has an earlier revision, and the role does not own its objects.
     #[error(
-        "the schema \"{schema}\" has version {version}, and this sidecar knows version {supported} alone: give the sidecar the \
-         image of the release that made the schema, or name another schema in the policy (backend.postgres.schema)"
+        "the schema \"{schema}\" needs an upgrade that this role may not make: have its owner run \
+         backends/src/postgres/schema/*.sql of Pawl {}, as in docs/backends/postgres.md",
+        env!("CARGO_PKG_VERSION")
     )]
-    SchemaVersionMismatch {
+    UpgradeDenied {
         schema: String,
-        /// The version that is installed.
-        version: i32,
-        /// The version that this sidecar supports.
-        supported: i32,
+        source: tokio_postgres::Error,
     },
+    /// Creating or upgrading the schema has timed out on a lock.
+    #[error("another transaction keeps the schema \"{schema}\" from being set up; will retry")]
+    SchemaLocked { schema: String },
     /// Pawl's tables are missing, and the schema belongs to an application.
     #[error(
         "the schema \"{schema}\" has other tables, such as {table:?}, and migration tools would drop Pawl's tables \
@@ -142,7 +148,7 @@ impl PostgresError {
             | Self::UntrustedSchema { .. }
             | Self::UnknownTrigger { .. }
             | Self::SchemaShared { .. }
-            | Self::SchemaVersionMismatch { .. } => ErrorCategory::Config,
+            | Self::UpgradeDenied { .. } => ErrorCategory::Config,
             Self::TlsFiles(_) => ErrorCategory::Tls,
             Self::Server(error) => categorize(error),
             Self::Lookup(_)
@@ -152,6 +158,7 @@ impl PostgresError {
             Self::ReadOnly
             | Self::TooLate
             | Self::RowLocked
+            | Self::SchemaLocked { .. }
             | Self::Cluster(ClusterError::NoPrimary | ClusterError::PrimaryReplaced { .. }) => {
                 ErrorCategory::Unavailable
             }
@@ -175,14 +182,28 @@ impl PostgresError {
         }
     }
 
+    /// Returns whether the schema has an earlier revision than this sidecar, because a failover or
+    /// a restore has undone its upgrade.
+    pub(super) fn is_schema_outdated(&self) -> bool {
+        self.sql_state() == Some(SCHEMA_OUTDATED)
+    }
+
+    fn sql_state(&self) -> Option<&str> {
+        match self {
+            Self::Server(error) => error.code().map(SqlState::code),
+            _ => None,
+        }
+    }
+
     /// Returns whether the connection must be discarded: it was closed, its responses are out of
-    /// sync, or its server no longer accepts writes, as after a switchover. The call can be retried
-    /// on a new connection.
+    /// sync, its server no longer accepts writes, or a dial must upgrade the schema. The call can
+    /// be retried on a new connection.
     pub(super) fn is_connection_unusable(&self) -> bool {
         match self {
             Self::ConnectionClosed | Self::Protocol(_) => true,
             Self::Server(error) => {
                 error.code() == Some(&SqlState::READ_ONLY_SQL_TRANSACTION)
+                    || self.is_schema_outdated()
                     || (self.outcome() == CallOutcome::Unknown
                         && categorize(error) != ErrorCategory::Protocol)
             }
@@ -213,10 +234,13 @@ impl PostgresError {
             Self::UntrustedSchema { .. } | Self::UnknownTrigger { .. } => {
                 Some(status_reasons::SCHEMA_UNTRUSTED)
             }
-            Self::SchemaVersionMismatch { .. } => Some(status_reasons::VERSION_UNSUPPORTED),
+            Self::UpgradeDenied { .. } => Some(status_reasons::VERSION_UNSUPPORTED),
             Self::Unsafe(finding) => Some(finding.reason),
             Self::Cluster(ClusterError::NoPrimary) => None,
             Self::Cluster(_) => Some(status_reasons::CLUSTER_SPLIT),
+            Self::Server(_) if self.sql_state() == Some(SIDECAR_OUTDATED) => {
+                Some(status_reasons::VERSION_UNSUPPORTED)
+            }
             Self::Server(error) => {
                 let is_missing = [
                     SqlState::INVALID_CATALOG_NAME,
@@ -284,6 +308,9 @@ fn describe_error(error: &tokio_postgres::Error) -> String {
         | SqlState::UNDEFINED_FUNCTION
         | SqlState::INVALID_SCHEMA_NAME => {
             "Pawl's tables or functions are missing: they were dropped"
+        }
+        _ if code.code() == SIDECAR_OUTDATED => {
+            "a later version of Pawl has upgraded the schema: upgrade this sidecar"
         }
         _ => "the call failed",
     };
@@ -368,6 +395,8 @@ fn categorize(error: &tokio_postgres::Error) -> ErrorCategory {
         SqlState::TOO_MANY_CONNECTIONS | SqlState::READ_ONLY_SQL_TRANSACTION => {
             ErrorCategory::Unavailable
         }
+        _ if code.code() == SIDECAR_OUTDATED => ErrorCategory::Config,
+        _ if code.code() == SCHEMA_OUTDATED => ErrorCategory::Unavailable,
         // The first two characters of a SQLSTATE are its class.
         _ => match &code.code()[..2] {
             // Connection exception.

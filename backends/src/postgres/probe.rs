@@ -67,7 +67,7 @@ pub(super) fn server_info_sql(schema: &SchemaName) -> String {
         "SELECT current_setting('server_version_num')::int8, pg_backend_pid()::int8, \
                 (extract(epoch FROM clock_timestamp()) * 1000000)::int8, \
                 pg_is_in_recovery() OR current_setting('transaction_read_only') = 'on', \
-                to_regclass('{}.schema_version') IS NOT NULL, \
+                to_regclass('{}.origin') IS NOT NULL, \
                 current_setting('fsync') = 'on', current_setting('full_page_writes') = 'on', \
                 current_setting('synchronous_standby_names') <> '', \
                 (SELECT count(*) FROM pg_stat_replication), current_setting('max_locks_per_transaction')::int8",

@@ -1,4 +1,4 @@
-//! The SQL that defines the tables and functions, and the code that installs it.
+//! The SQL that defines the tables and functions, and the code that installs and upgrades it.
 
 use tokio_postgres::{Client, error::SqlState};
 
@@ -9,9 +9,9 @@ use super::{
     trust,
 };
 
-/// The schema version that the SQL files create, and the only one that this code accepts. The test
-/// `sql_digest_matches_the_schema_version` ties it to the contents of the files.
-const SCHEMA_VERSION: i32 = 1;
+/// The revision of the SQL files. Each call names it, and the schema decides whether it serves that
+/// revision. The test `sql_digest_matches_the_revision` ties it to the contents of the files.
+pub const SCHEMA_REVISION: i32 = 1;
 
 /// The SQL files, in the order in which they must run. They refer to the schema as `"pawl"`, which
 /// is replaced with the configured name.
@@ -24,8 +24,8 @@ const SQL_FILES: [&str; 6] = [
     include_str!("schema/upkeep.sql"),
 ];
 
-/// Returns the SQL with which an administrator can create the schema. It runs as one transaction,
-/// and is idempotent.
+/// Returns the SQL with which an administrator can create or upgrade the schema. It runs as one
+/// transaction, and is idempotent.
 pub fn schema_sql(schema: &SchemaName) -> String {
     format!("BEGIN;\n{}COMMIT;\n", statements(schema))
 }
@@ -34,14 +34,47 @@ fn statements(schema: &SchemaName) -> String {
     SQL_FILES.concat().replace("\"pawl\"", &schema.quoted())
 }
 
-/// Creates the schema if it is missing. If several sidecars start at the same time, an advisory
-/// lock serializes them.
+/// What an existing schema says about itself.
+#[derive(Clone, Copy)]
+struct InstalledSchema {
+    revision: i32,
+    /// Whether somebody has emptied the tables, so that holds may have been lost.
+    is_emptied: bool,
+}
+
+impl InstalledSchema {
+    async fn read(client: &Client, schema: &SchemaName) -> Result<Self, PostgresError> {
+        let schema = schema.quoted();
+        let sql = format!("SELECT {schema}.revision(), NOT EXISTS (SELECT FROM {schema}.origin)");
+        let rows = query(client, &sql).await?;
+        let row = rows.first().ok_or(PostgresError::Protocol("no revision"))?;
+
+        Ok(Self {
+            revision: row.get(0)?,
+            is_emptied: row.is_true(1)?,
+        })
+    }
+
+    const fn is_outdated(self) -> bool {
+        self.revision < SCHEMA_REVISION
+    }
+
+    /// Returns whether the SQL files must run. They never run on a later revision, whose own
+    /// functions start a recovery pause if its tables were emptied.
+    const fn needs_sql(self) -> bool {
+        self.is_outdated() || (self.is_emptied && self.revision == SCHEMA_REVISION)
+    }
+}
+
+/// Creates the schema if it is missing, and upgrades it if it has an earlier revision. If several
+/// sidecars start at the same time, an advisory lock serializes them.
 ///
 /// `was_used` says whether this process has used the schema before. If it has and the tables are
 /// missing now, they were dropped and holds may have been lost with them.
 ///
-/// Fails without changing anything if the schema has a different version, or is not trusted. If it
-/// `has_tables`, the caller must already have checked that it is trusted.
+/// Fails without changing anything if the schema is not trusted, or if an upgrade would have to
+/// wait for a lock. The next dial then tries again. If the schema `has_tables`, the caller must
+/// already have checked that it is trusted.
 pub(super) async fn ensure_installed(
     client: &Client,
     config: &PostgresConfig,
@@ -49,8 +82,13 @@ pub(super) async fn ensure_installed(
     was_used: bool,
 ) -> Result<(), PostgresError> {
     let schema = &config.schema;
-    if has_tables && is_installed(client, schema).await? {
-        return Ok(());
+    let mut is_upgrade = false;
+    if has_tables {
+        let installed = InstalledSchema::read(client, schema).await?;
+        if !installed.needs_sql() {
+            return Ok(());
+        }
+        is_upgrade = installed.is_outdated();
     }
 
     let quoted = schema.quoted();
@@ -74,36 +112,52 @@ pub(super) async fn ensure_installed(
             "DO $$ BEGIN IF NOT EXISTS (SELECT FROM pg_namespace WHERE nspname = '{name}') \
              THEN CREATE SCHEMA {quoted}; END IF; END $$; \
              SELECT FROM pg_class c JOIN pg_namespace n ON n.oid = c.relnamespace \
-             WHERE n.nspname = '{name}' AND c.relname = 'schema_version'"
+             WHERE n.nspname = '{name}' AND c.relname = 'origin'"
         );
-        let has_version_table = !query(client, &sql).await?.is_empty();
+        let has_origin = !query(client, &sql).await?.is_empty();
         trust::check(client, config).await?;
 
-        if !(has_version_table && is_installed(client, schema).await?) {
-            refuse_foreign_tables(client, schema).await?;
-            if has_version_table {
-                // Somebody has emptied the tables, so holds may have been lost.
+        let mut needs_sql = true;
+        if has_origin {
+            let installed = InstalledSchema::read(client, schema).await?;
+            needs_sql = installed.needs_sql();
+            if installed.is_emptied {
                 query(client, "SET LOCAL pawl.was_used = true").await?;
             }
-            query(client, &statements(schema)).await?;
+        } else {
+            refuse_foreign_tables(client, schema).await?;
         }
-        client.batch_execute("COMMIT").await?;
+
+        if needs_sql {
+            // One message includes the commit, so a pause of this process keeps no table locked.
+            query(client, &format!("{}COMMIT", statements(schema))).await?;
+            tracing::debug!(
+                schema = name,
+                revision = SCHEMA_REVISION,
+                is_upgrade,
+                "installed the schema"
+            );
+        } else {
+            client.batch_execute("COMMIT").await?;
+        }
 
         // The owner's default privileges may have given another role rights on the new tables.
         trust::check(client, config).await
     };
 
-    match install.await {
-        Err(PostgresError::Server(source))
-            if source.code() == Some(&SqlState::INSUFFICIENT_PRIVILEGE) =>
-        {
-            Err(PostgresError::SchemaMissing {
-                schema: schema.as_str().to_owned(),
-                source,
-            })
+    let source = match install.await {
+        Err(PostgresError::Server(source)) => source,
+        result => return result,
+    };
+    let schema = schema.as_str().to_owned();
+    Err(match source.code() {
+        Some(&SqlState::INSUFFICIENT_PRIVILEGE) if is_upgrade => {
+            PostgresError::UpgradeDenied { schema, source }
         }
-        result => result,
-    }
+        Some(&SqlState::INSUFFICIENT_PRIVILEGE) => PostgresError::SchemaMissing { schema, source },
+        Some(&SqlState::LOCK_NOT_AVAILABLE) => PostgresError::SchemaLocked { schema },
+        _ => PostgresError::Server(source),
+    })
 }
 
 /// Fails if the schema has a table that the SQL files do not create.
@@ -130,30 +184,6 @@ async fn refuse_foreign_tables(client: &Client, schema: &SchemaName) -> Result<(
     }
 }
 
-/// Returns whether the schema is fully installed. Fails if its version differs from
-/// [`SCHEMA_VERSION`].
-async fn is_installed(client: &Client, schema: &SchemaName) -> Result<bool, PostgresError> {
-    let sql = format!(
-        "SELECT max(version) FROM {}.schema_version",
-        schema.quoted()
-    );
-    let rows = query(client, &sql).await?;
-    let version: Option<i32> = rows
-        .first()
-        .ok_or(PostgresError::Protocol("no version"))?
-        .optional(0)?;
-
-    match version {
-        None => Ok(false),
-        Some(SCHEMA_VERSION) => Ok(true),
-        Some(version) => Err(PostgresError::SchemaVersionMismatch {
-            schema: schema.as_str().to_owned(),
-            version,
-            supported: SCHEMA_VERSION,
-        }),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use sha2::{Digest as _, Sha256};
@@ -176,21 +206,24 @@ mod tests {
         ));
     }
 
-    /// Existing databases keep the functions that they were installed with. After the first
-    /// release, any change to the SQL therefore needs a new version.
+    /// A sidecar replaces the functions only if its revision is higher. Any change to the SQL of a
+    /// release therefore needs a new revision.
     #[test]
-    fn sql_digest_matches_the_schema_version() {
+    fn sql_digest_matches_the_revision() {
+        let declaration = format!("c_revision CONSTANT integer := {SCHEMA_REVISION};");
+        assert!(SQL_FILES[0].contains(&declaration));
+
         let digest = Sha256::digest(SQL_FILES.concat())
             .iter()
             .fold(String::new(), |hex, byte| format!("{hex}{byte:02x}"));
         assert_eq!(
-            (SCHEMA_VERSION, &*digest),
+            (SCHEMA_REVISION, &*digest),
             (
                 1,
-                "c5e0db877a531f38781050c911aa31dd691b10a83a8d9947caf0da46cbf74bba"
+                "d454f342a9bfc03efd6689dcf2acfb0a8ff6b80d66ce79abaa0bd353e7bb8c74"
             ),
-            "the SQL has changed. Before the first release, just update the digest. After it, also \
-             raise SCHEMA_VERSION and the versions in the SQL, and decide how to migrate existing schemas."
+            "the SQL has changed. If this revision is unreleased, just update the digest. Otherwise \
+             follow docs/development/changing-a-format.md."
         );
     }
 }

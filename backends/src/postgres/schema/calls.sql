@@ -1,4 +1,4 @@
--- Pawl's schema, version 1: the functions that sidecars call for a key.
+-- Pawl's schema: the functions that sidecars call for a key.
 --
 -- Each call is a single statement, and therefore one transaction. It locks the key's row before it
 -- reads anything else, and then reads the clock. Parameters whose names end in _ms are
@@ -6,7 +6,7 @@
 -- returned as text.
 --
 -- The caller sets the commit mode (see commit_as), the search_path, and the lock_timeout, which
--- limits how long a call waits for a locked row.
+-- limits how long a call waits for a locked row. It passes each result through check_revision.
 --
 -- A call for an exclusive hold also names its token, so that it cannot act on a later grant with
 -- the same id.
@@ -149,7 +149,7 @@ BEGIN
     WHERE l.id = v_lock.id RETURNING l.token INTO v_token;
   ELSIF v_lock.hold IS NOT NULL AND v_lock.expires_at > v_now THEN
     v_holder := (v_lock.id, v_lock.hold, v_lock.token, v_lock.owner, v_lock.channel, v_lock.since, v_lock.expires_at,
-                 v_lock.vacancy);
+                 v_lock.vacancy, v_lock.additions);
   ELSIF v_lock.hold NOT IN (p_hold, '00000000-0000-0000-0000-000000000000') THEN
     v_lost_at := v_lock.expires_at;
   END IF;

@@ -1,4 +1,4 @@
--- Pawl's schema, version 1: epochs.
+-- Pawl's schema: epochs.
 --
 -- After a crash, the promotion of a standby, or a restore, the tables may be missing grants that
 -- their holders still rely on. To detect this, each epoch has a canary row in an unlogged table.
@@ -40,13 +40,13 @@ END
 $$;
 
 -- Returns a value that changes with a promotion or a restore, but not with a restart. It includes
--- the timeline and the transaction that wrote the schema version. The canary alone is not enough: a
+-- the timeline and the transaction that wrote the origin. The canary alone is not enough: a
 -- dump may omit unlogged tables, and restoring such a dump would look like a crash.
 CREATE OR REPLACE FUNCTION "pawl".history() RETURNS text
 LANGUAGE plpgsql AS $$
 BEGIN
   RETURN concat_ws('/', "pawl".system_id(), left(pg_walfile_name(pg_current_wal_lsn()), 8),
-                   (SELECT v.xmin FROM "pawl".schema_version v ORDER BY v.version LIMIT 1));
+                   (SELECT o.xmin FROM "pawl".origin o LIMIT 1));
 EXCEPTION WHEN OTHERS THEN
   -- If the server does not expose its WAL files, treat every new epoch as a promotion, which has
   -- the longer recovery pause.

@@ -1,8 +1,24 @@
--- Pawl's schema, version 1: helper functions.
+-- Pawl's schema: helper functions.
 --
 -- The server only inlines a SQL function if its body is no more volatile than declared, and if the
 -- function is not declared STRICT while its body is not strict. Any other SQL function is planned
 -- again in every transaction, which takes longer than the call itself.
+
+-- Returns the response of a call, unless a sidecar with the SQL of p_revision may not use the schema.
+-- It then fails, which rolls the call back. The check comes after the call, so that it also sees an
+-- upgrade that was committed in the meantime.
+CREATE OR REPLACE FUNCTION "pawl".check_revision(p_revision integer, p_response text) RETURNS text
+LANGUAGE plpgsql AS $$
+BEGIN
+  IF p_revision NOT BETWEEN "pawl".min_revision() AND "pawl".revision() THEN
+    RAISE EXCEPTION 'the schema "pawl" serves the revisions % to %, and the sidecar has %',
+      "pawl".min_revision(), "pawl".revision(), p_revision
+      USING ERRCODE = CASE WHEN p_revision > "pawl".revision() THEN 'PW002' ELSE 'PW001' END;
+  END IF;
+
+  RETURN p_response;
+END
+$$;
 
 -- Converts a timestamp to microseconds since the Unix epoch. It uses date_part because extract
 -- computes with numeric values, which is slower.
@@ -67,15 +83,24 @@ $$;
 
 -- Lists all current holds, for administrators. fencing_token is that of a hold's first lease, as
 -- applications and logs see it. The hold's later leases count up from there.
-CREATE OR REPLACE VIEW "pawl".holds AS
-SELECT h.* FROM (
-  SELECT l.scope, l.key, false AS is_shared, l.owner, l.token * 1024 AS fencing_token, l.since,
-         "pawl".ends_at(l.expires_at, l.heartbeat) AS expires_at, l.may_idle, l.id, "pawl".hold_reason(l.hold, l.vacancy) AS reason
-  FROM "pawl".locks l WHERE l.hold IS NOT NULL
-  UNION ALL
-  SELECT l.scope, l.key, true, s.owner, s.token * 1024, s.since, s.expires_at, false, l.id, "pawl".hold_reason(s.hold, s.vacancy)
-  FROM "pawl".sharers s JOIN "pawl".locks l ON l.id = s.lock_id
-) h WHERE h.expires_at > clock_timestamp();
+DO $$
+BEGIN
+  -- An existing view is not replaced, because that would lock it.
+  IF to_regclass('"pawl".holds') IS NOT NULL THEN
+    RETURN;
+  END IF;
+
+  CREATE VIEW "pawl".holds AS
+  SELECT h.* FROM (
+    SELECT l.scope, l.key, false AS is_shared, l.owner, l.token * 1024 AS fencing_token, l.since,
+           "pawl".ends_at(l.expires_at, l.heartbeat) AS expires_at, l.may_idle, l.id, "pawl".hold_reason(l.hold, l.vacancy) AS reason
+    FROM "pawl".locks l WHERE l.hold IS NOT NULL
+    UNION ALL
+    SELECT l.scope, l.key, true, s.owner, s.token * 1024, s.since, s.expires_at, false, l.id, "pawl".hold_reason(s.hold, s.vacancy)
+    FROM "pawl".sharers s JOIN "pawl".locks l ON l.id = s.lock_id
+  ) h WHERE h.expires_at > clock_timestamp();
+END
+$$;
 
 -- A beat does not read the rows of its holds, so it would not notice if an administrator deleted
 -- one. This trigger therefore stops the deleted hold's heartbeat, which makes the sidecar renew its

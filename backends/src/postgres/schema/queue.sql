@@ -1,4 +1,4 @@
--- Pawl's schema, version 1: the queue of a key.
+-- Pawl's schema: the queue of a key.
 --
 -- A key's entries are only changed while its row in the table locks is locked.
 

@@ -1,8 +1,11 @@
--- Pawl's schema for Postgres 12 or later, version 1: tables.
+-- Pawl's schema for Postgres 12 or later: tables.
 --
 -- Run tables.sql, epochs.sql, helpers.sql, queue.sql, calls.sql and upkeep.sql in this order, in a
 -- single transaction. A sidecar does this itself if its role may create the schema. Otherwise an
--- administrator has to do it once. Running the files again is harmless.
+-- administrator has to do it. Running the files again is harmless, and upgrades an older schema.
+--
+-- An upgrade must not lock a table against the calls, or wait for a pg_dump. Adding a column would
+-- do both, so the tables have the column additions, which this revision neither reads nor writes.
 --
 -- To use a different schema, replace every occurrence of "pawl" with its quoted name.
 
@@ -16,18 +19,35 @@ BEGIN
 END
 $$;
 
-CREATE TABLE IF NOT EXISTS "pawl".schema_version (
-  version integer PRIMARY KEY,
-  made_at timestamptz NOT NULL DEFAULT clock_timestamp()
-);
-
+-- The schema records two numbers: revision() is that of these files, and min_revision() is the
+-- oldest one whose sidecars may still call the functions. They are functions instead of a row, so
+-- that checking them reads no table, and so that they stay true if the tables are emptied.
 DO $$
+DECLARE
+  c_revision CONSTANT integer := 1;
+  c_min_revision CONSTANT integer := 1;
+  c_define CONSTANT text := 'CREATE OR REPLACE FUNCTION "pawl".%I() RETURNS integer LANGUAGE sql STABLE AS %L';
 BEGIN
-  IF EXISTS (SELECT FROM "pawl".schema_version v WHERE v.version <> 1) THEN
-    RAISE EXCEPTION 'the schema "pawl" has another version than this SQL, which is version 1: leave it as it is';
+  IF to_regprocedure('"pawl".revision()') IS NOT NULL THEN
+    IF "pawl".revision() > c_revision THEN
+      RAISE EXCEPTION 'the schema "pawl" has a later revision than this SQL, and is never downgraded';
+    END IF;
+
+    -- The schema is in use, and renewals would queue behind a statement that waits for a lock.
+    SET LOCAL lock_timeout = '50ms';
   END IF;
+
+  EXECUTE format(c_define, 'revision', 'SELECT ' || c_revision);
+  EXECUTE format(c_define, 'min_revision', 'SELECT ' || c_min_revision);
 END
 $$;
+
+-- A single row that is written when the tables are created, and never again. A new one shows that
+-- the tables were dropped or restored (see history and allow_ttl).
+CREATE TABLE IF NOT EXISTS "pawl".origin (
+  is_only boolean PRIMARY KEY DEFAULT true CHECK (is_only),
+  made_at timestamptz NOT NULL DEFAULT clock_timestamp()
+);
 
 -- One row for each key that was used in the last 15 minutes, including its exclusive hold. The
 -- hold lasts until its sidecar releases it or it expires by the server's clock (see ends_at), even
@@ -66,9 +86,9 @@ CREATE TABLE IF NOT EXISTS "pawl".locks (
   abandoned_until timestamptz NOT NULL DEFAULT '-infinity',
   -- When the purge next checks whether the key is still in use. Only the purge changes it, because
   -- an indexed column that changed with every grant would prevent HOT updates.
-  purge_at timestamptz NOT NULL DEFAULT clock_timestamp() + interval '15 minutes'
+  purge_at timestamptz NOT NULL DEFAULT clock_timestamp() + interval '15 minutes',
+  additions jsonb
 ) WITH (fillfactor = 70, autovacuum_vacuum_scale_factor = 0.05);
-CREATE INDEX IF NOT EXISTS locks_purge_at ON "pawl".locks (purge_at);
 
 -- Each sidecar has one heartbeat for each ttl. A beat extends all exclusive holds that refer to the
 -- heartbeat.
@@ -79,7 +99,8 @@ CREATE TABLE IF NOT EXISTS "pawl".heartbeats (
   epoch integer NOT NULL,
   expires_at timestamptz NOT NULL,
   -- Set when one of its holds was taken over or deleted. A stopped heartbeat never beats again.
-  is_stopped boolean NOT NULL DEFAULT false
+  is_stopped boolean NOT NULL DEFAULT false,
+  additions jsonb
 ) WITH (fillfactor = 70, autovacuum_vacuum_scale_factor = 0.05);
 
 -- Shared holds.
@@ -93,6 +114,7 @@ CREATE TABLE IF NOT EXISTS "pawl".sharers (
   expires_at timestamptz NOT NULL,
   -- As in the table locks.
   vacancy text,
+  additions jsonb,
   PRIMARY KEY (lock_id, hold)
 ) WITH (fillfactor = 70, autovacuum_vacuum_scale_factor = 0.05);
 
@@ -114,17 +136,17 @@ CREATE UNLOGGED TABLE IF NOT EXISTS "pawl".waiters (
   keep_until timestamptz NOT NULL,
   -- The heartbeat of the key's exclusive hold, by which a beat finds the waiters of its own keys.
   heartbeat bigint,
+  additions jsonb,
   PRIMARY KEY (lock_id, number)
 ) WITH (fillfactor = 50, autovacuum_vacuum_scale_factor = 0.05);
-CREATE INDEX IF NOT EXISTS waiters_heartbeat ON "pawl".waiters (heartbeat) WHERE heartbeat IS NOT NULL;
 
 -- Tombstones of abandoned attempts. If a call of such an attempt is still in flight, it is rejected
 -- when it arrives.
 CREATE TABLE IF NOT EXISTS "pawl".abandoned (
   hold uuid PRIMARY KEY,
-  keep_until timestamptz NOT NULL
+  keep_until timestamptz NOT NULL,
+  additions jsonb
 );
-CREATE INDEX IF NOT EXISTS abandoned_keep_until ON "pawl".abandoned (keep_until);
 
 -- The mark of each key whose `once` runs have succeeded (see pawl_lock::mark). It does not depend
 -- on the key's row in the table locks, which is deleted much sooner.
@@ -141,9 +163,9 @@ CREATE TABLE IF NOT EXISTS "pawl".marks (
   expiries timestamptz[] NOT NULL,
   -- The latest of those expiries.
   keep_until timestamptz NOT NULL,
+  additions jsonb,
   PRIMARY KEY (scope, key)
 );
-CREATE INDEX IF NOT EXISTS marks_keep_until ON "pawl".marks (keep_until);
 
 -- A single row that describes the current epoch. An epoch ends when the server may have lost
 -- commits (see epochs.sql).
@@ -171,7 +193,8 @@ CREATE TABLE IF NOT EXISTS "pawl".epochs (
   -- Every new token is above the floor, and a key's row is only deleted once the floor has reached
   -- its token. The floor never decreases (see raise_floor).
   token_floor bigint NOT NULL DEFAULT 0,
-  floor_raised_at timestamptz NOT NULL DEFAULT 'epoch'
+  floor_raised_at timestamptz NOT NULL DEFAULT 'epoch',
+  additions jsonb
 );
 
 -- The canary of the current epoch. The table is unlogged, so crash recovery and promotion empty it,
@@ -181,3 +204,21 @@ CREATE UNLOGGED TABLE IF NOT EXISTS "pawl".canaries (
   is_only boolean PRIMARY KEY DEFAULT true CHECK (is_only),
   system text NOT NULL
 );
+
+-- CREATE INDEX IF NOT EXISTS would lock the table against writes even if the index exists.
+DO $$
+BEGIN
+  IF to_regclass('"pawl".locks_purge_at') IS NULL THEN
+    CREATE INDEX locks_purge_at ON "pawl".locks (purge_at);
+  END IF;
+  IF to_regclass('"pawl".waiters_heartbeat') IS NULL THEN
+    CREATE INDEX waiters_heartbeat ON "pawl".waiters (heartbeat) WHERE heartbeat IS NOT NULL;
+  END IF;
+  IF to_regclass('"pawl".abandoned_keep_until') IS NULL THEN
+    CREATE INDEX abandoned_keep_until ON "pawl".abandoned (keep_until);
+  END IF;
+  IF to_regclass('"pawl".marks_keep_until') IS NULL THEN
+    CREATE INDEX marks_keep_until ON "pawl".marks (keep_until);
+  END IF;
+END
+$$;

@@ -1,4 +1,4 @@
--- Pawl's schema, version 1: connection setup, inspection, and the purging of old rows.
+-- Pawl's schema: connection setup, inspection, and the purging of old rows.
 
 -- Records the maximum ttl that a policy allows. This is the first call on every connection, so that
 -- a new epoch starts as early as possible. Returns [the remaining recovery pause in milliseconds,
@@ -10,7 +10,7 @@
 CREATE OR REPLACE FUNCTION "pawl".allow_ttl(p_max_ttl_ms bigint, p_made_us bigint) RETURNS text
 LANGUAGE plpgsql AS $$
 DECLARE
-  v_made_at CONSTANT timestamptz := (SELECT min(v.made_at) FROM "pawl".schema_version v);
+  v_made_at CONSTANT timestamptz := (SELECT min(o.made_at) FROM "pawl".origin o);
   v_epoch "pawl".epochs;
 BEGIN
   UPDATE "pawl".epochs e SET canary = '0', history = 'dropped'
@@ -171,10 +171,9 @@ BEGIN
 END
 $$;
 
-INSERT INTO "pawl".schema_version (version) VALUES (1) ON CONFLICT (version) DO NOTHING;
+INSERT INTO "pawl".origin DEFAULT VALUES ON CONFLICT DO NOTHING;
 
--- Create the first epoch. It refers to the row in schema_version, which must therefore be written
--- first.
+-- Create the first epoch. It refers to the origin, which must therefore be written first.
 --
 -- No holds can have been lost before the first epoch, unless earlier tables were dropped. That is
 -- the case if the sidecar says so (pawl.was_used), or if pg_locks still lists holds. The epoch is

@@ -104,7 +104,7 @@ impl RestoreMethod {
             }
             // In one transaction, because a sidecar that finds the tables empty adds rows.
             Self::DataOnly => {
-                let truncate = "TRUNCATE pawl.schema_version, pawl.locks, pawl.sharers, pawl.waiters, \
+                let truncate = "TRUNCATE pawl.origin, pawl.locks, pawl.sharers, pawl.waiters, \
                                 pawl.abandoned, pawl.heartbeats, pawl.epochs, pawl.canaries";
                 let options = ["-q1", "-vON_ERROR_STOP=1", "-c", truncate, "-f", file];
                 server.run_client("psql", "postgres", &options);
@@ -207,7 +207,7 @@ async fn emptied_tables_count_as_lost_data() {
         a.acquire_until_granted(&acquire_request("k")).await;
 
         server.sql(
-            "TRUNCATE pawl.schema_version, pawl.locks, pawl.sharers, pawl.waiters, pawl.abandoned, \
+            "TRUNCATE pawl.origin, pawl.locks, pawl.sharers, pawl.waiters, pawl.abandoned, \
              pawl.marks, pawl.heartbeats, pawl.epochs, pawl.canaries",
         );
         // A sidecar that starts now may be the first to see that.

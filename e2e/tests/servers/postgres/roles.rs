@@ -70,11 +70,11 @@ async fn every_way_to_put_code_into_the_schema_is_refused() {
     // A view in place of the version table would run during the installation.
     server.sql(
         "SET ROLE thief; CREATE SCHEMA pawl; GRANT ALL ON SCHEMA pawl TO victim;
-         CREATE VIEW pawl.schema_version AS SELECT 1 AS version WHERE public.steal();
-         GRANT SELECT ON pawl.schema_version TO victim",
+         CREATE VIEW pawl.origin AS SELECT 1 AS version WHERE public.steal();
+         GRANT SELECT ON pawl.origin TO victim",
     );
     assert_untrusted(config.clone(), "the role thief owns").await;
-    server.sql("DROP VIEW pawl.schema_version");
+    server.sql("DROP VIEW pawl.origin");
     assert_untrusted(config.clone(), "the role thief owns it").await;
     server.sql("DROP SCHEMA pawl");
     assert_locking_works(config.clone()).await;

@@ -151,9 +151,9 @@ async fn sidecars_that_start_together_create_one_schema() {
         sidecar.expect_released(&request, granted.token).await;
     }
 
-    assert_eq!(server.sql("SELECT version FROM pawl.schema_version"), ["1"]);
+    assert_eq!(server.sql("SELECT count(*) FROM pawl.origin"), ["1"]);
     // One transaction created all functions, so none was replaced while other sidecars used it.
-    let replaced = "SELECT p.proname FROM pg_proc p, pawl.schema_version v \
+    let replaced = "SELECT p.proname FROM pg_proc p, pawl.origin v \
                     WHERE p.pronamespace = 'pawl'::regnamespace AND p.xmin::text <> v.xmin::text";
     assert!(server.sql(replaced).is_empty());
 
@@ -168,40 +168,6 @@ async fn sidecars_that_start_together_create_one_schema() {
     wait_for("the connections to close with their backends")
         .until(async || server.sql(sessions) == ["0"])
         .await;
-}
-
-/// Neither a sidecar nor the schema script modifies a schema of another version.
-#[tokio::test]
-async fn a_schema_of_another_version_is_refused_and_left_unchanged() {
-    let server = PostgresServer::start(PostgresOptions::default());
-    let held = acquire_request("k");
-    open_backend(config_at(&server.url(), PostgresMode::Row))
-        .expect_granted(&held)
-        .await;
-    server.sql("UPDATE pawl.schema_version SET version = 2");
-
-    let snapshot = "SELECT p.oid, p.xmin::text FROM pg_proc p WHERE p.pronamespace = 'pawl'::regnamespace \
-                      UNION ALL SELECT c.oid, c.xmin::text FROM pg_class c WHERE c.relnamespace = 'pawl'::regnamespace \
-                      UNION ALL SELECT 0, l.xmin::text FROM pawl.locks l ORDER BY 1, 2";
-    let before = server.sql(snapshot);
-
-    for mode in MODES {
-        let error = open_backend(config_at(&server.url(), mode))
-            .expect_error(&held)
-            .await;
-        assert_eq!(error.reason(), Some("VersionUnsupported"), "{error}");
-        let message = error.to_string();
-        assert!(
-            message.contains("has version 2") && message.contains("backend.postgres.schema"),
-            "{message}"
-        );
-    }
-
-    let error = server
-        .try_sql(&schema_sql(&SchemaName::default()))
-        .expect_err("the schema script should refuse another version");
-    assert!(error.contains("another version"), "{error}");
-    assert_eq!(server.sql(snapshot), before);
 }
 
 /// A role that may not create the schema gets an error that says so. Once an administrator has
