@@ -14,7 +14,7 @@ use crate::{BackendSpec, Purpose, SelectedBackend, Violation};
 /// Where a policy stores its keys, together with its purpose, which determines whether that
 /// location may change.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
+#[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct StorageLocation {
     /// The policy's `spec.purpose`.
     pub purpose: Purpose,

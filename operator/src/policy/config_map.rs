@@ -16,7 +16,7 @@ use crate::{
 /// No ConfigMap of the operator is larger, as JSON. YAML's indentation takes more room than the
 /// JSON that [`MAX_DOCUMENT_BYTES`] limits.
 const MAX_BYTES: usize = 2 * MAX_DOCUMENT_BYTES;
-/// The most entries that a ConfigMap of the operator has, which are those of a location record.
+/// A ConfigMap of the operator has one entry. This leaves room for a later version, or an edit.
 const MAX_ENTRIES: usize = 3;
 /// The finalizers that a deletion can add, and that the garbage collector removes.
 const DELETION_FINALIZERS: [&str; 2] = ["orphan", "foregroundDeletion"];

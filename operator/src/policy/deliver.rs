@@ -96,9 +96,17 @@ fn plan(
     }
 
     let uid = policy.metadata.uid.as_deref().unwrap_or_default();
-    let stored_record = record_map
+    let parsed_record = record_map
         .as_deref()
-        .and_then(LocationRecord::from_config_map);
+        .map_or(Ok(None), LocationRecord::from_config_map);
+    let Ok(stored_record) = parsed_record else {
+        let reason = format!(
+            "this operator cannot read the ConfigMap {}, which says where the policy's keys \
+             are: upgrade the operator, or see docs/compatibility.md",
+            record::config_map_name(policy.name())
+        );
+        return (DeliveryOutcome::Invalid(reason), stored.clone());
+    };
     let derived_record = mounted_map
         .as_deref()
         .and_then(LocationRecord::from_rendered);
@@ -137,5 +145,36 @@ fn is_up_to_date(pair: (&Option<Arc<ConfigMap>>, &Option<Arc<ConfigMap>>)) -> bo
     match pair {
         (Some(stored), Some(desired)) => render::is_up_to_date(stored, desired),
         (stored, desired) => stored.is_none() && desired.is_none(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn an_unreadable_location_record_stops_the_delivery_and_is_left_unchanged() {
+        let policy: ObservedPolicy = serde_json::from_value(json!({
+            "metadata": {"name": "payments", "namespace": "shop", "uid": "u-1", "generation": 1},
+            "spec": {"purpose": "Correctness", "backend": {"kubernetes": {}}},
+        }))
+        .unwrap();
+        let parsed = pawl_crds::validate(&policy.document()).unwrap();
+        let record = LocationRecord::for_policy(&policy, &parsed, None).unwrap();
+
+        for (known, later) in [(r#""format":1"#, r#""format":2"#), ("kubernetes", "later")] {
+            let mut map = record.to_config_map("shop", "payments");
+            for value in map.data.as_mut().unwrap().values_mut() {
+                *value = value.replace(known, later);
+            }
+            let stored = [Some(Arc::new(map)), None];
+
+            let (outcome, desired) = plan(&policy, &parsed, &stored, PossibleHolders::default());
+
+            assert!(matches!(outcome, DeliveryOutcome::Invalid(_)), "{later}");
+            assert_eq!(desired, stored);
+        }
     }
 }

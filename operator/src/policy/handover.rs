@@ -86,26 +86,15 @@ pub fn decide(
         };
     };
 
-    // An empty list means that the policy may move from the earlier location to this one. `None`
-    // means that the earlier location is unreadable.
-    let violations = earlier
-        .location
-        .as_ref()
-        .map(|earlier| earlier.change_violations(location));
-    if violations.as_ref().is_some_and(Vec::is_empty) {
+    let violations = earlier.location.change_violations(location);
+    if violations.is_empty() {
         return HandoverDecision::Allowed;
     }
 
-    // The policy was edited rather than recreated, so waiting would not help. An unreadable
-    // location gives no violation to report, so the edit is then allowed.
+    // The policy was edited rather than recreated, so waiting would not help.
     if earlier.uid == uid {
-        let messages = violations.iter().flatten().map(ToString::to_string);
-        let message = messages.collect::<Vec<_>>().join("; ");
-        return if message.is_empty() {
-            HandoverDecision::Allowed
-        } else {
-            HandoverDecision::Forbidden(message)
-        };
+        let messages: Vec<_> = violations.iter().map(ToString::to_string).collect();
+        return HandoverDecision::Forbidden(messages.join("; "));
     }
 
     match holders.required_wait(earlier.max_ttl) {

@@ -1,5 +1,5 @@
 //! The *location record*: a ConfigMap that says where a `Correctness` policy stores its keys, and
-//! that outlives the policy. It is unrelated to the lock records of the backends.
+//! that outlives the policy. It shares only its encoding with the lock records of the backends.
 //!
 //! A policy can be deleted and recreated with a different server while sidecars still hold leases
 //! on the first one. To detect this, the operator must know where the deleted policy stored its
@@ -12,25 +12,34 @@
 
 use k8s_openapi::api::core::v1::ConfigMap;
 use pawl_crds::{ApiDuration, LockPolicy, Purpose, StorageLocation, names::labels};
+use pawl_lock::record::{Additions, FORMAT_VERSION, RecordCodec, RecordParseError};
+use serde::{Deserialize, Serialize};
 
 use super::{ObservedPolicy, render};
 
 /// The suffix of a location record's name. Policy names cannot contain a dot, so the name never
 /// collides with that of another policy's ConfigMap.
 const NAME_SUFFIX: &str = ".location";
+/// The entry of the ConfigMap that contains the record.
+const ENTRY: &str = "record.json";
 
 /// The content of a location record. It describes the last policy with a given name that was
 /// delivered to sidecars.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
 pub struct LocationRecord {
+    format: u32,
     /// The policy's uid, which changes when a policy is recreated with the same name.
     pub uid: String,
-    /// Where the policy stores its keys, or `None` if a newer operator wrote a format that this one
-    /// cannot read.
-    pub location: Option<StorageLocation>,
+    /// Where the policy stores its keys.
+    pub location: StorageLocation,
     /// The maximum ttl that a lease of the policy can have.
     pub max_ttl: ApiDuration,
+    #[serde(flatten)]
+    additions: Additions,
 }
+
+impl RecordCodec for LocationRecord {}
 
 /// Returns the name of a policy's location record.
 pub fn config_map_name(policy: &str) -> String {
@@ -45,6 +54,17 @@ pub fn policy_name(map: &ConfigMap) -> Option<&str> {
 }
 
 impl LocationRecord {
+    /// Creates a record in the current format.
+    pub fn new(uid: &str, location: StorageLocation, max_ttl: ApiDuration) -> Self {
+        Self {
+            format: FORMAT_VERSION,
+            uid: uid.to_owned(),
+            location,
+            max_ttl,
+            additions: Additions::new(),
+        }
+    }
+
     /// Builds the location record for a policy that is being delivered. Returns `None` unless the
     /// policy's purpose is `Correctness`.
     ///
@@ -55,53 +75,44 @@ impl LocationRecord {
         policy: &LockPolicy,
         previous: Option<&Self>,
     ) -> Option<Self> {
-        let uid = observed.metadata.uid.clone().unwrap_or_default();
-        let previous_max_ttl = previous
-            .filter(|previous| previous.uid == uid)
-            .map(|previous| previous.max_ttl);
+        let spec = &policy.spec;
+        let uid = observed.metadata.uid.as_deref().unwrap_or_default();
+        let mut record = Self::new(uid, spec.storage_location(), spec.lease.max_ttl);
 
-        (policy.spec.purpose == Purpose::Correctness).then(|| Self {
-            uid,
-            location: Some(policy.spec.storage_location()),
-            max_ttl: policy
-                .spec
-                .lease
-                .max_ttl
-                .max(previous_max_ttl.unwrap_or_default()),
-        })
+        if let Some(previous) = previous.filter(|previous| previous.uid == uid) {
+            record.max_ttl = record.max_ttl.max(previous.max_ttl);
+            record.additions.clone_from(&previous.additions);
+        }
+        (spec.purpose == Purpose::Correctness).then_some(record)
     }
 
     /// Derives the same information from the ConfigMap that sidecars mount. This covers the
     /// policies that have no stored location record, because their purpose was `Efficiency`.
     pub fn from_rendered(map: &ConfigMap) -> Option<Self> {
         let policy = pawl_crds::parse(map.data.as_ref()?.values().next()?).ok()?;
-        Some(Self {
-            uid: render::owner_uid(map)?.to_owned(),
-            location: Some(policy.spec.storage_location()),
-            max_ttl: policy.spec.lease.max_ttl,
-        })
+        let uid = render::owner_uid(map)?;
+        let spec = policy.spec;
+        Some(Self::new(uid, spec.storage_location(), spec.lease.max_ttl))
     }
 
-    /// Parses a stored location record. Returns `None` if the uid or the maximum ttl is missing or
-    /// malformed.
-    pub fn from_config_map(map: &ConfigMap) -> Option<Self> {
-        let field = |name: &str| map.data.as_ref()?.get(name).map(String::as_str);
-        Some(Self {
-            uid: field("uid")?.to_owned(),
-            location: field("location").and_then(|json| serde_json::from_str(json).ok()),
-            max_ttl: field("maxTtl")?.parse().ok()?,
-        })
+    /// Parses a stored location record. Returns `None` if the ConfigMap is empty, because the
+    /// operator exited between creating and filling it.
+    ///
+    /// # Errors
+    /// Fails if this version cannot read the record, which must then be left unchanged.
+    pub fn from_config_map(map: &ConfigMap) -> Result<Option<Self>, RecordParseError> {
+        let Some(data) = map.data.as_ref().filter(|data| !data.is_empty()) else {
+            return Ok(None);
+        };
+
+        let value = data.get(ENTRY).map_or("", String::as_str);
+        Self::parse(value.as_bytes()).map(Some)
     }
 
     /// Returns the ConfigMap that stores this record.
     pub fn to_config_map(&self, namespace: &str, policy: &str) -> ConfigMap {
-        let location = serde_json::to_string(&self.location)
-            .expect("a storage location always serializes to JSON");
-        let data = [
-            ("uid".to_owned(), self.uid.clone()),
-            ("location".to_owned(), location),
-            ("maxTtl".to_owned(), self.max_ttl.to_string()),
-        ];
+        let value = String::from_utf8_lossy(&self.encode()).into_owned();
+        let data = [(ENTRY.to_owned(), value)];
         render::labeled_config_map(config_map_name(policy), namespace, policy, data.into())
     }
 }

@@ -70,11 +70,13 @@ async fn remove_record_if_unused(map: &ConfigMap, context: &ReconcileContext) {
         return;
     }
 
-    // The ConfigMap has no data if the operator exited between creating and filling it. The policy
-    // was then never delivered, so there are no leases to wait for and a ttl of zero applies.
-    let max_ttl = LocationRecord::from_config_map(map)
-        .map(|record| record.max_ttl)
-        .unwrap_or_default();
+    // An unreadable record does not tell how long its leases last.
+    let Ok(record) = LocationRecord::from_config_map(map) else {
+        return;
+    };
+
+    // If the ConfigMap is empty, the policy was never delivered, and so has no leases.
+    let max_ttl = record.map(|record| record.max_ttl).unwrap_or_default();
     let holders = context.possible_holders(namespace, name);
     let leases_may_exist = holders.required_wait(max_ttl).is_some();
     if leases_may_exist {

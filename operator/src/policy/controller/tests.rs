@@ -37,6 +37,12 @@ impl ControllerHarness {
         }
     }
 
+    /// Returns the uid in the location record.
+    fn recorded_uid(&self) -> String {
+        let map = serde_json::from_value(self.api.get(LOCATION_RECORD_PATH).unwrap()).unwrap();
+        LocationRecord::from_config_map(&map).unwrap().unwrap().uid
+    }
+
     /// Removes the recorded calls, and returns the writes among them as the method and the last
     /// path segment, such as `PUT payments`.
     fn take_writes(&self) -> Vec<String> {
@@ -284,10 +290,7 @@ async fn a_policy_that_is_recreated_on_another_server_is_held_back() {
                 "DELETE payments",
             ];
             assert_eq!(harness.take_writes()[..3], config_map_writes);
-            assert_eq!(
-                harness.api.get(LOCATION_RECORD_PATH).unwrap()["data"]["uid"],
-                "a"
-            );
+            assert_eq!(harness.recorded_uid(), "a");
             assert_eq!(harness.condition_reason("Propagated"), "HeldBack");
             assert_eq!(harness.mounted_document(), "");
 

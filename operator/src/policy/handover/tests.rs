@@ -10,11 +10,11 @@ fn etcd_location(purpose: &str, server: &str) -> StorageLocation {
 }
 
 fn earlier_record(purpose: &str, server: &str) -> LocationRecord {
-    LocationRecord {
-        uid: "old".to_owned(),
-        location: Some(etcd_location(purpose, server)),
-        max_ttl: ApiDuration::from_secs(60),
-    }
+    LocationRecord::new(
+        "old",
+        etcd_location(purpose, server),
+        ApiDuration::from_secs(60),
+    )
 }
 
 fn holders(using: &[&str], unresponsive: &[&str], secs_since_last_exit: u64) -> PossibleHolders {
@@ -108,25 +108,6 @@ fn an_edit_that_moves_the_keys_is_never_delivered() {
         panic!("{edited:?}");
     };
     assert!(reason.starts_with("spec.backend: must stay"), "{reason}");
-}
-
-#[test]
-fn an_unreadable_record_counts_as_another_server() {
-    let record = LocationRecord {
-        location: None,
-        ..earlier_record("Correctness", "one")
-    };
-    let location = etcd_location("Correctness", "one");
-    let busy = holders(&["b"], &[], 60);
-
-    assert_eq!(
-        decide("new", &location, Some(&record), &busy),
-        wait_decision(&["b"], 0)
-    );
-    assert_eq!(
-        decide("old", &location, Some(&record), &busy),
-        HandoverDecision::Allowed
-    );
 }
 
 #[test]

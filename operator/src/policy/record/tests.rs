@@ -42,18 +42,17 @@ fn a_record_round_trips() {
     );
     assert_eq!(policy_name(&map), Some("payments"));
     assert_eq!(render::policy_name(&map), None);
-    assert_eq!(LocationRecord::from_config_map(&map), Some(record.clone()));
+    assert_eq!(LocationRecord::from_config_map(&map).unwrap(), Some(record));
+}
 
-    // A newer operator may write a location in a format that this one cannot read.
-    let mut newer = map;
-    let data = newer.data.as_mut().unwrap();
-    data.insert("location".to_owned(), json!({"quorum": 3}).to_string());
+#[test]
+fn an_edit_of_the_policy_keeps_the_additions_of_a_later_version() {
+    let mut later = record_for("u-1", &etcd_spec("90s"), None).unwrap();
+    later.additions.insert("later".to_owned(), 1.into());
 
-    let expected = LocationRecord {
-        location: None,
-        ..record
-    };
-    assert_eq!(LocationRecord::from_config_map(&newer), Some(expected));
+    let edited = record_for("u-1", &etcd_spec("2m"), Some(&later)).unwrap();
+
+    assert_eq!(edited.additions, later.additions);
 }
 
 #[test]
@@ -75,5 +74,5 @@ fn an_efficiency_policy_has_only_a_record_derived_from_its_config_map() {
     let map = render::config_map(&observed_policy("u-1", &spec));
     let record = LocationRecord::from_rendered(&map).unwrap();
     assert_eq!(record.uid, "u-1");
-    assert_eq!(record.location.unwrap().purpose, Purpose::Efficiency);
+    assert_eq!(record.location.purpose, Purpose::Efficiency);
 }

@@ -89,13 +89,14 @@ async fn a_record_that_has_changed_is_neither_deleted_nor_overwritten() {
             .unwrap();
         let stored: ConfigMap =
             serde_json::from_value(harness.api.get(LOCATION_RECORD_PATH).unwrap()).unwrap();
-        let desired = LocationRecord::from_config_map(&stored)
-            .unwrap()
-            .to_config_map("shop", "payments");
+        let mut record = LocationRecord::from_config_map(&stored).unwrap().unwrap();
+        let desired = record.to_config_map("shop", "payments");
 
+        record.uid = "b".to_owned();
+        let data = record.to_config_map("shop", "payments").data;
         harness
             .api
-            .patch(LOCATION_RECORD_PATH, &json!({"data": {"uid": "b"}}));
+            .patch(LOCATION_RECORD_PATH, &json!({"data": data}));
         harness.api.delete(POLICY_PATH);
         let expected = ExpectedPolicy::deleted("shop", "payments");
 
@@ -108,10 +109,7 @@ async fn a_record_that_has_changed_is_neither_deleted_nor_overwritten() {
         for error in [delete_result, write_result].map(Result::unwrap_err) {
             assert_eq!(error.category(), "conflict", "{error}");
         }
-        assert_eq!(
-            harness.api.get(LOCATION_RECORD_PATH).unwrap()["data"]["uid"],
-            "b"
-        );
+        assert_eq!(harness.recorded_uid(), "b");
     })
     .await;
 }
