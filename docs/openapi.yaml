@@ -426,6 +426,24 @@ paths:
         "4XX": { $ref: "#/components/responses/Refused" }
         "5XX": { $ref: "#/components/responses/Refused" }
 
+  /v1/version:
+    get:
+      operationId: getVersion
+      tags: [locks]
+      summary: The version of the sidecar
+      description: It needs no token.
+      responses:
+        "200":
+          description: The version, according to Semantic Versioning.
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/SidecarVersion"
+        "400": { $ref: "#/components/responses/BadRequest" }
+        "429": { $ref: "#/components/responses/TooMany" }
+        "4XX": { $ref: "#/components/responses/Refused" }
+        "5XX": { $ref: "#/components/responses/Refused" }
+
 components:
   securitySchemes:
     podToken:
@@ -862,6 +880,12 @@ components:
                 description: Present and true if the caller takes any of several permits.
                 type: boolean
         waiters: { type: integer, minimum: 0 }
+    SidecarVersion:
+      type: object
+      additionalProperties: true
+      required: [version]
+      properties:
+        version: { type: string }
     OverviewOfAll:
       type: object
       additionalProperties: true

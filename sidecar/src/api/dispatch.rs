@@ -10,10 +10,13 @@ use super::{
     lease, lock,
     query::RequestQuery,
     request::Request,
+    response::Response,
     route::{self, ApiVerb, Route},
     step::NextStep,
     trace::OptionalTrace,
 };
+
+const VERSION_BODY: &str = concat!(r#"{"version":""#, env!("CARGO_PKG_VERSION"), r#""}"#);
 
 /// Calls the handler for a request. Returns the next step, which is an error response if the
 /// request is invalid, and the request's trace.
@@ -79,5 +82,6 @@ fn call_handler(
         ApiVerb::Renew => lease::renew(api, lease()?, body?.renew_options(), idempotency_key()?),
         ApiVerb::Release => lease::release(api, idempotency_key()?, lease()?, &query),
         ApiVerb::WatchLease => lease::watch(api, &lease()?),
+        ApiVerb::Version => Ok(NextStep::Respond(Response::json(VERSION_BODY.into()))),
     }
 }

@@ -92,7 +92,7 @@ impl ApiLimits {
     pub(super) fn admit(&self, verb: ApiVerb) -> Result<(), ApiError> {
         let max = match verb {
             ApiVerb::Renew | ApiVerb::Release | ApiVerb::GetLease | ApiVerb::Break => return Ok(()),
-            ApiVerb::Inspect | ApiVerb::Overview | ApiVerb::OverviewOfAll => {
+            ApiVerb::Inspect | ApiVerb::Overview | ApiVerb::OverviewOfAll | ApiVerb::Version => {
                 self.max_connections - self.reserve
             }
             ApiVerb::Acquire

@@ -35,6 +35,8 @@ pub enum ApiVerb {
     Release,
     /// Stream the events of a lease.
     WatchLease,
+    /// Get the version of the sidecar.
+    Version,
 }
 
 /// A request path that matched one of the API's patterns, split into its parts.
@@ -97,7 +99,8 @@ impl ApiVerb {
             | Self::OverviewOfAll
             | Self::GetLease
             | Self::Release
-            | Self::WatchLease => &[],
+            | Self::WatchLease
+            | Self::Version => &[],
         }
     }
 
@@ -117,7 +120,7 @@ impl<'a> Route<'a> {
     pub fn parse(method: &str, path: &'a str) -> Option<Self> {
         use ApiVerb::{
             Acquire, AcquireMultiple, Break, Forget, GetLease, Inspect, Once, Overview,
-            OverviewOfAll, Release, Renew, WatchLease,
+            OverviewOfAll, Release, Renew, Version, WatchLease,
         };
 
         let mut segments = path.strip_prefix("/v1/")?.splitn(3, '/');
@@ -128,6 +131,9 @@ impl<'a> Route<'a> {
         let (pattern, verbs): (_, &[_]) = match (kind, rest) {
             ("locks", None) if policy_or_lease_id.is_none() => {
                 ("/v1/locks", &[("GET", OverviewOfAll)])
+            }
+            ("version", None) if policy_or_lease_id.is_none() => {
+                ("/v1/version", &[("GET", Version)])
             }
             _ if policy_or_lease_id.is_none() => return None,
             ("locks", None) => (

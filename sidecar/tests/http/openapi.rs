@@ -94,8 +94,12 @@ fn every_operation_documents_its_error_responses() {
                 continue;
             }
             let responses = operation["responses"].as_object().unwrap();
-            for status in ["400", "401", "404", "4XX", "5XX"] {
-                assert!(responses.contains_key(status), "{method} {path}: {status}");
+            let statuses: &[&str] = match path.as_str() {
+                "/v1/version" => &["400", "4XX", "5XX"],
+                _ => &["400", "401", "404", "4XX", "5XX"],
+            };
+            for status in statuses {
+                assert!(responses.contains_key(*status), "{method} {path}: {status}");
             }
             assert!(operation["operationId"].is_string() && operation["summary"].is_string());
         }

@@ -11,6 +11,16 @@ use serde_json::json;
 const WAIT_BODY: &str = "{\"wait\":\"1m\"}";
 
 #[test]
+fn the_sidecar_tells_its_version() {
+    let response = TestSidecar::start().call("GET", "/v1/version", "");
+
+    assert_eq!(
+        response.json(),
+        json!({"version": env!("CARGO_PKG_VERSION")})
+    );
+}
+
+#[test]
 fn grant_describes_the_lease() {
     let sidecar = TestSidecar::start();
 
