@@ -27,6 +27,7 @@ pub mod history;
 pub mod http;
 pub mod nemesis;
 pub mod programs;
+pub mod samples;
 pub mod server;
 pub mod sidecar;
 pub mod stalls;

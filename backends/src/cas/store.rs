@@ -414,6 +414,29 @@ mod tests {
     use super::*;
     use crate::scope::tricky_key_pairs;
 
+    /// Two versions with different names for a record would both grant its key.
+    #[test]
+    fn short_names_never_change() {
+        let scope = Scope::with_prefix("s").unwrap();
+        let lock = RecordName::Lock(Key::try_new("Report/daily").unwrap());
+        let names = [
+            lock,
+            RecordName::Heartbeat(17),
+            RecordName::Sweep,
+            RecordName::Floor,
+        ];
+
+        assert_eq!(
+            names.map(|name| name.short_name(&scope)),
+            [
+                "report-daily-a42437017def1a3f2a8a",
+                "heartbeat.17",
+                "sweep",
+                "floor"
+            ]
+        );
+    }
+
     proptest! {
         #[test]
         fn short_names_differ_and_are_parts_of_a_host_name((one, other) in tricky_key_pairs()) {

@@ -15,6 +15,7 @@ mod polls;
 mod purge;
 mod race;
 mod recovery;
+mod revisions;
 mod roles;
 mod sessions;
 mod setup;

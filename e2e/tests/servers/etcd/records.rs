@@ -18,9 +18,17 @@ use tokio::time::timeout;
 use super::fixture::{attempt_with_ttl_secs, config, spawn_backend, spawn_backend_at};
 
 const RECORD_KEY: &str = "pawl/lock/=faults|key/a";
+const BASE_KEY: &str = "pawl/base/=faults|";
 
-async fn put_record(server: &EtcdServer, value: &[u8]) {
-    let key = BASE64_STANDARD.encode(RECORD_KEY);
+async fn get_value(server: &EtcdServer, key: &str) -> String {
+    let request = json!({"key": BASE64_STANDARD.encode(key)});
+    let response = server.call("kv/range", &request).await;
+    let value = response["kvs"][0]["value"].as_str().unwrap();
+    String::from_utf8(BASE64_STANDARD.decode(value).unwrap()).unwrap()
+}
+
+async fn put_value(server: &EtcdServer, key: &str, value: &[u8]) {
+    let key = BASE64_STANDARD.encode(key);
     let value = BASE64_STANDARD.encode(value);
     server
         .call("kv/put", &json!({"key": key, "value": value}))
@@ -86,42 +94,31 @@ async fn a_forgotten_attempt_expires_while_a_renewed_hold_survives() {
         .await;
 }
 
-/// A record is human-readable JSON. Unknown fields are preserved, and a newer format or a value
-/// that is not a record causes an error that says so.
+/// An unreadable record stops its own key, and an unreadable base key stops all keys.
 #[tokio::test]
-async fn records_are_json_and_unknown_fields_are_preserved() {
+async fn an_unreadable_value_is_refused_and_left_unchanged() {
     let server = EtcdServer::start();
-    let a = spawn_backend_at(server.url());
-    let b = spawn_backend_at(server.url());
-    let hold = attempt_with_ttl_secs(60);
-    let granted = a.expect_granted(&hold).await;
+    let running = spawn_backend_at(server.url());
+    running.expect_granted(&attempt_with_ttl_secs(60)).await;
+    let values = [
+        (r#"{"format":2}"#, "has the format 2"),
+        ("hello", "cannot parse it"),
+    ];
 
-    let read_record = async || {
-        let key = json!({"key": BASE64_STANDARD.encode(RECORD_KEY)});
-        let response = server.call("kv/range", &key).await;
-        let value = response["kvs"][0]["value"].as_str().unwrap().to_owned();
-        let value = BASE64_STANDARD.decode(value).unwrap();
-        serde_json::from_slice::<Value>(&value).unwrap()
-    };
-    let mut record = read_record().await;
-    assert_eq!(record["claims"][0]["owner"], "somebody", "{record}");
+    for (etcd_key, key) in [(RECORD_KEY, "key/a"), (BASE_KEY, "key/b")] {
+        let unaffected = attempt_with_ttl_secs(60).with_key(&format!("beside/{key}"));
+        running.expect_granted(&unaffected).await;
 
-    record["claims"][0]["colour"] = "blue".into();
-    put_record(&server, record.to_string().as_bytes()).await;
-    a.renew(&hold, granted.token).await;
-    let mut record = read_record().await;
-    assert_eq!(record["claims"][0]["colour"], "blue", "{record}");
-
-    record["format"] = 2.into();
-    for (value, expected) in [
-        (record.to_string(), "has the format 2"),
-        ("hello".to_owned(), "cannot parse it"),
-    ] {
-        put_record(&server, value.as_bytes()).await;
-        for sidecar in [&a, &b] {
-            let error = sidecar.expect_error(&attempt_with_ttl_secs(60)).await;
-            assert_eq!(error.category(), ErrorCategory::Config);
-            assert!(error.to_string().contains(expected), "{error}");
+        for (value, expected) in values {
+            put_value(&server, etcd_key, value.as_bytes()).await;
+            for sidecar in [&running, &spawn_backend_at(server.url())] {
+                let error = sidecar
+                    .expect_error(&attempt_with_ttl_secs(60).with_key(key))
+                    .await;
+                assert_eq!(error.category(), ErrorCategory::Config, "{error}");
+                assert!(error.to_string().contains(expected), "{error}");
+            }
+            assert_eq!(get_value(&server, etcd_key).await, value);
         }
     }
 }
@@ -132,7 +129,7 @@ async fn the_largest_stored_token_does_not_overflow() {
     let mut record = json!(pawl_lock::record::LockRecord::default());
     record["key"] = "key/a".into();
     record["token"] = u64::MAX.into();
-    put_record(&server, record.to_string().as_bytes()).await;
+    put_value(&server, RECORD_KEY, record.to_string().as_bytes()).await;
 
     let sidecar = spawn_backend_at(server.url());
     let error = sidecar.expect_error(&attempt_with_ttl_secs(60)).await;
@@ -191,4 +188,38 @@ async fn unused_keys_leave_nothing_behind() {
     spawn_backend_at(server.url())
         .expect_busy(&attempt_with_ttl_secs(60))
         .await;
+}
+
+mod essential {
+    use pawl_e2e::samples::{FLOOR, count_additions, read_and_rewrite_lock, read_samples};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_samples_are_understood_and_keep_their_additions() {
+        let server = EtcdServer::start();
+        for sample in read_samples("lock.json") {
+            put_value(&server, RECORD_KEY, sample.as_bytes()).await;
+
+            read_and_rewrite_lock(&spawn_backend_at(server.url()), "key/a").await;
+
+            let rewritten = get_value(&server, RECORD_KEY).await;
+            assert_eq!(count_additions(&rewritten), count_additions(&sample));
+        }
+
+        for sample in read_samples("etcd-base.json") {
+            put_value(&server, BASE_KEY, sample.as_bytes()).await;
+
+            // The sample is from another cluster, so the sidecar records a restore in it.
+            let sidecar = spawn_backend_at(server.url());
+            let error = sidecar.expect_error(&attempt_with_ttl_secs(60)).await;
+            assert!(error.recovers_at().is_some(), "{error}");
+
+            let rewritten = get_value(&server, BASE_KEY).await;
+            assert_ne!(rewritten, sample);
+            assert_eq!(count_additions(&rewritten), count_additions(&sample));
+            let rewritten: Value = serde_json::from_str(&rewritten).unwrap();
+            assert_eq!(rewritten["floor"], FLOOR);
+        }
+    }
 }

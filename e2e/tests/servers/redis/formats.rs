@@ -11,7 +11,9 @@ use pawl_lock::{
     lease::LockMode,
 };
 
-use super::fixture::{ENTRIES_KEY, HEAD_KEY, KEY, attempt, open_backend_at, start_server};
+use super::fixture::{
+    ENTRIES_KEY, FLOORS_KEY, HEAD_KEY, KEY, attempt, open_backend_at, start_server,
+};
 
 fn shared_attempt() -> AcquireRequest {
     attempt().with_mode(LockMode::Shared)
@@ -58,6 +60,8 @@ async fn an_unknown_format_is_refused_and_never_rewritten() {
     for command in [
         &["SET", HEAD_KEY, &newer][..],
         &["SET", HEAD_KEY, "pawl2 7 -"],
+        &["SET", HEAD_KEY, "pawl10 7 -"],
+        &["SET", FLOORS_KEY, "pawl2"],
         &["SET", HEAD_KEY, "pawl1 7 - another field"],
         &["SET", HEAD_KEY, ""],
         &["HSET", HEAD_KEY, "token", "7"],
@@ -119,4 +123,50 @@ async fn shared_holds_are_lost_with_their_head() {
         sidecar.renew(&hold, granted.token).await,
         RenewResponse::NotOwner
     );
+}
+
+mod essential {
+    use pawl_e2e::samples::{FLOOR, count_additions, read_and_rewrite_lock, read_samples};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_samples_are_understood_and_keep_their_additions() {
+        for sample in read_samples("redis.json") {
+            let server = start_server(&[]);
+            for command in serde_json::from_str::<Vec<Vec<String>>>(&sample).unwrap() {
+                let command: Vec<&str> = command.iter().map(String::as_str).collect();
+                let _: redis::Value = server.run(&command);
+            }
+            let additions = || {
+                let strings: Vec<String> =
+                    server.run(&["MGET", HEAD_KEY, &format!("{HEAD_KEY}:d")]);
+                let entries: Vec<String> = server.run(&["ZRANGE", ENTRIES_KEY, "0", "-1"]);
+                count_additions(&[strings, entries].concat().concat())
+            };
+            let before = additions();
+
+            let sidecar = open_backend_at(server.url());
+            read_and_rewrite_lock(&sidecar, KEY).await;
+
+            assert_eq!(additions(), before);
+            sidecar.expect_busy(&attempt().with_key("shared")).await;
+            let granted = sidecar.expect_granted(&attempt().with_key("key/b")).await;
+            assert!(granted.token.get() > FLOOR);
+        }
+    }
+
+    #[tokio::test]
+    async fn an_uncontended_cycle_keeps_the_additions_of_the_head() {
+        let server = start_server(&[]);
+        let _: String = server.run(&["SET", HEAD_KEY, "pawl1;addition=1 7 -"]);
+        let sidecar = open_backend_at(server.url());
+
+        let hold = attempt();
+        let token = sidecar.expect_granted(&hold).await.token;
+        sidecar.expect_released(&hold, token).await;
+
+        let head: String = server.run(&["GET", HEAD_KEY]);
+        assert_eq!(head, format!("pawl1;addition=1 {} -", token.get()));
+    }
 }

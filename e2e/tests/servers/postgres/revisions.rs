@@ -1,0 +1,250 @@
+//! Tests of schemas with an earlier or a later revision than the sidecar's.
+
+use std::{fs, process::Command, sync::Arc, thread};
+
+use pawl_backends::postgres::{PostgresMode, SCHEMA_REVISION, SchemaName, schema_sql};
+use pawl_e2e::{
+    harness::{acquire_request, assert_extended, wait_for},
+    server::{
+        pgbouncer::PgBouncer,
+        postgres::{PostgresOptions, PostgresServer},
+    },
+};
+use pawl_lock::backend::{BusyReason, CallOutcome, ErrorCategory};
+use tempfile::TempDir;
+
+use super::fixture::{
+    MODES, as_user, assert_locking_works, config_at, expect_acquire_error, grant_documented_rights,
+    open_backend,
+};
+
+const EARLIER: i32 = SCHEMA_REVISION - 1;
+const LATER: i32 = SCHEMA_REVISION + 1;
+
+/// Returns the SQL of an imitated version with these two numbers.
+fn sql_of_revision(revision: i32, min_revision: i32) -> String {
+    let mut sql = schema_sql(&SchemaName::default());
+    for (name, number) in [("c_revision", revision), ("c_min_revision", min_revision)] {
+        let declaration = format!("{name} CONSTANT integer := ");
+        sql = sql.replace(&declaration, &format!("{declaration}{number}; -- "));
+    }
+    sql
+}
+
+fn start_server_with(revision: i32, min_revision: i32) -> PostgresServer {
+    let server = PostgresServer::start(PostgresOptions::default());
+    server.sql(&sql_of_revision(revision, min_revision));
+    server
+}
+
+fn installed_revision(server: &PostgresServer) -> i32 {
+    server.sql("SELECT pawl.revision()")[0].parse().unwrap()
+}
+
+/// Runs `scenario` while another transaction keeps the locks that `statement` takes.
+async fn during_transaction(
+    server: &Arc<PostgresServer>,
+    statement: &str,
+    scenario: impl Future<Output = ()>,
+) {
+    const SLEEPER: &str = "FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+    let sql = format!("BEGIN; {statement}; SELECT pg_sleep(60)");
+    let transaction = thread::spawn({
+        let server = Arc::clone(server);
+        move || server.try_sql(&sql)
+    });
+    wait_for("the transaction to take its locks")
+        .until(async || server.sql(&format!("SELECT count(*) {SLEEPER}")) == ["1"])
+        .await;
+
+    scenario.await;
+
+    assert_eq!(
+        server.sql(&format!("SELECT pg_cancel_backend(pid) {SLEEPER}")),
+        ["t"]
+    );
+    transaction.join().unwrap().unwrap_err();
+}
+
+#[tokio::test]
+async fn an_upgrade_waits_for_neither_a_dump_nor_a_call_and_costs_no_hold() {
+    let server = Arc::new(start_server_with(EARLIER, EARLIER));
+    let epoch = "SELECT number, pawl.history() FROM pawl.enter_epoch(0)";
+    let epoch_before = server.sql(epoch);
+
+    // The dump has more data than its pipe takes, and so stops with all of its locks.
+    server.sql("CREATE TABLE public.ballast AS SELECT generate_series(1, 100000)");
+    let directory = TempDir::new().unwrap();
+    let pipe = directory.path().join("dump");
+    assert!(
+        Command::new("mkfifo")
+            .arg(&pipe)
+            .status()
+            .unwrap()
+            .success()
+    );
+    let dump = thread::spawn({
+        let server = Arc::clone(&server);
+        let pipe = pipe.display().to_string();
+        move || server.run_client("pg_dump", "postgres", &["--no-sync", "-f", &pipe])
+    });
+    let mut output = fs::File::open(&pipe).unwrap();
+    let dump_locks = "SELECT count(*) > 0 FROM pg_locks JOIN pg_stat_activity USING (pid) \
+                      WHERE application_name = 'pg_dump' AND relation = 'pawl.locks'::regclass";
+    assert_eq!(server.sql(dump_locks), ["t"]);
+
+    let calls = "LOCK pawl.locks, pawl.waiters, pawl.abandoned, pawl.marks, pawl.holds \
+                 IN ROW EXCLUSIVE MODE";
+    during_transaction(&server, calls, async {
+        // This sidecar upgrades the schema, and then holds a key during the next upgrade.
+        let sidecar = open_backend(config_at(&server.url(), PostgresMode::Advisory));
+        let hold = acquire_request("k");
+        let token = sidecar.expect_granted(&hold).await.token;
+        assert_eq!(installed_revision(&server), SCHEMA_REVISION);
+
+        server.sql(&sql_of_revision(LATER, SCHEMA_REVISION));
+
+        assert_extended(sidecar.renew(&hold, token).await);
+        sidecar.expect_granted(&acquire_request("other")).await;
+    })
+    .await;
+
+    assert_eq!(server.sql(epoch), epoch_before);
+    assert_eq!(server.sql(dump_locks), ["t"]);
+    std::io::copy(&mut output, &mut std::io::sink()).unwrap();
+    dump.join().unwrap();
+}
+
+#[tokio::test]
+async fn an_upgrade_that_meets_a_lock_changes_nothing_and_is_retried() {
+    let server = Arc::new(start_server_with(EARLIER, EARLIER));
+    let sidecar = open_backend(config_at(&server.url(), PostgresMode::Advisory));
+
+    during_transaction(&server, "LOCK pawl.canaries", async {
+        let error = sidecar.expect_error(&acquire_request("k")).await;
+        assert!(error.to_string().contains("will retry"), "{error}");
+        assert_eq!(installed_revision(&server), EARLIER);
+    })
+    .await;
+
+    sidecar.acquire_until_granted(&acquire_request("k")).await;
+}
+
+/// A failover can lose an upgrade.
+#[tokio::test]
+async fn a_running_sidecar_repeats_an_upgrade_that_was_undone() {
+    let server = PostgresServer::start(PostgresOptions::default());
+    let sidecar = open_backend(config_at(&server.url(), PostgresMode::Advisory));
+    sidecar.expect_granted(&acquire_request("before")).await;
+
+    server.sql("DROP FUNCTION pawl.revision");
+    server.sql(&sql_of_revision(EARLIER, EARLIER));
+
+    sidecar
+        .acquire_until_granted(&acquire_request("after"))
+        .await;
+    assert_eq!(installed_revision(&server), SCHEMA_REVISION);
+}
+
+#[tokio::test]
+async fn a_role_that_may_not_upgrade_is_told_which_sql_to_run() {
+    let server = start_server_with(EARLIER, EARLIER);
+    server.sql("CREATE ROLE app LOGIN");
+    grant_documented_rights(&server, "pawl", "app");
+    let config = || as_user(config_at(&server.url(), PostgresMode::Row), "app", "");
+
+    let error = expect_acquire_error(config(), ErrorCategory::Config).await;
+    assert!(
+        error.to_string().contains("schema/*.sql of Pawl"),
+        "{error}"
+    );
+
+    server.sql(&schema_sql(&SchemaName::default()));
+    assert_locking_works(config()).await;
+}
+
+#[tokio::test]
+async fn a_later_schema_is_used_and_never_downgraded() {
+    let server = start_server_with(LATER, SCHEMA_REVISION);
+    for mode in MODES {
+        assert_locking_works(config_at(&server.url(), mode)).await;
+    }
+
+    let error = server
+        .try_sql(&schema_sql(&SchemaName::default()))
+        .unwrap_err();
+    assert!(error.contains("never downgraded"), "{error}");
+
+    server.sql("TRUNCATE pawl.origin, pawl.locks, pawl.epochs, pawl.canaries");
+    let sidecar = open_backend(config_at(&server.url(), PostgresMode::Row));
+    let busy = sidecar.expect_busy(&acquire_request("k")).await;
+    assert_eq!(busy.reason, BusyReason::Recovering);
+    assert_eq!(installed_revision(&server), LATER);
+}
+
+#[tokio::test]
+async fn a_sidecar_that_is_too_old_gets_no_grant_on_any_connection() {
+    let server = PostgresServer::start(PostgresOptions::default());
+    let pooler = PgBouncer::start(&server, "transaction", 1);
+    let direct = open_backend(config_at(&server.url(), PostgresMode::Advisory));
+    let pooled = open_backend(config_at(&pooler.url(), PostgresMode::Row));
+    // After five executions, the server reuses the plan of a statement.
+    for number in 0..20 {
+        let sidecar = [&direct, &pooled][number % 2];
+        sidecar
+            .expect_granted(&acquire_request(&format!("k{number}")))
+            .await;
+    }
+
+    server.sql(&sql_of_revision(LATER + 1, LATER));
+
+    let restarted = open_backend(config_at(&server.url(), PostgresMode::Advisory));
+    for sidecar in [direct, pooled, restarted] {
+        let error = sidecar.expect_error(&acquire_request("new")).await;
+        assert_eq!(error.reason(), Some("VersionUnsupported"), "{error}");
+        assert_eq!(error.outcome(), CallOutcome::NotApplied);
+        assert!(
+            error.to_string().contains("upgrade this sidecar"),
+            "{error}"
+        );
+    }
+    assert_eq!(
+        server.sql("SELECT count(*) FROM pawl.locks WHERE key = 'new'"),
+        ["0"]
+    );
+}
+
+mod essential {
+    use pawl_e2e::samples::{FLOOR, read_and_rewrite_lock, read_samples};
+
+    use super::*;
+
+    #[tokio::test]
+    async fn the_samples_survive_an_upgrade_and_keep_their_additions() {
+        let additions = [
+            "locks",
+            "heartbeats",
+            "sharers",
+            "waiters",
+            "abandoned",
+            "marks",
+            "epochs",
+        ]
+        .map(|table| format!("SELECT additions FROM pawl.{table} WHERE additions IS NOT NULL"))
+        .join(" UNION ALL ");
+
+        for sample in read_samples("postgres.sql") {
+            let server = start_server_with(EARLIER, EARLIER);
+            server.sql(&sample);
+            let before = server.sql(&additions);
+
+            let sidecar = open_backend(config_at(&server.url(), PostgresMode::Row));
+            read_and_rewrite_lock(&sidecar, "held").await;
+
+            assert_eq!(server.sql(&additions), before);
+            sidecar.expect_busy(&acquire_request("shared")).await;
+            let granted = sidecar.expect_granted(&acquire_request("new")).await;
+            assert!(granted.token.get() > FLOOR);
+        }
+    }
+}
