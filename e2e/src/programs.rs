@@ -21,6 +21,17 @@ pub fn kubernetes_dir() -> PathBuf {
     )
 }
 
+/// Returns the checkout of another version of Pawl, which `make compatibility` has built. The
+/// nemesis and the upgrade test then mix its programs with those of this version.
+pub fn other_checkout() -> Option<PathBuf> {
+    var_os("PAWL_OTHER_CHECKOUT").map(PathBuf::from)
+}
+
+/// Returns the path of a program of the [other version](other_checkout), if there is one.
+pub fn find_other(name: &str) -> Option<PathBuf> {
+    Some(other_checkout()?.join("target/debug").join(name))
+}
+
 /// Finds a program by name.
 ///
 /// Searches [this workspace's programs](find_built), the Kubernetes binaries, the bucket servers,

@@ -5,6 +5,7 @@ use std::{
     fs,
     net::{Ipv4Addr, SocketAddr},
     path::Path,
+    sync::LazyLock,
     time::Duration,
 };
 
@@ -17,6 +18,7 @@ use tempfile::TempDir;
 
 use crate::{
     http::{HttpConnection, HttpError},
+    programs::find_other,
     server::{ChildProcess, ProgramSpec, free_port},
 };
 
@@ -28,6 +30,13 @@ pub const POLICY_NAME: &str = "test";
 /// How long a sidecar may take to become ready. It allows for a busy machine.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// The sidecar of this version.
+const PROGRAM: &str = "pawl-sidecar";
+
+/// The path of the sidecar of the [other version](crate::programs::other_checkout).
+static OTHER_PROGRAM: LazyLock<Option<String>> =
+    LazyLock::new(|| Some(find_other(PROGRAM)?.display().to_string()));
+
 /// A running sidecar. Dropping it kills the process.
 #[derive(Debug)]
 pub struct SidecarProcess {
@@ -38,6 +47,7 @@ pub struct SidecarProcess {
     pub admin: SocketAddr,
     /// How long the process took to become ready after its latest start.
     pub startup_time: Duration,
+    program: &'static str,
     arguments: Vec<String>,
     environment: Vec<(String, OsString)>,
     temp_dir: TempDir,
@@ -83,7 +93,7 @@ impl SidecarProcess {
         fs::write(policies.join("policy.json"), document.to_string())
             .expect("the directory is writable");
 
-        Self::launch(environment, identity, temp_dir, &policies).await
+        Self::launch(PROGRAM, environment, identity, temp_dir, &policies).await
     }
 
     /// Starts a sidecar that reads its policies from an existing directory, and waits until it is
@@ -97,10 +107,26 @@ impl SidecarProcess {
         policies: &Path,
     ) -> Self {
         let temp_dir = TempDir::with_prefix("pawl-sidecar-").expect("the directory can be created");
-        Self::launch(environment, identity, temp_dir, policies).await
+        Self::launch(PROGRAM, environment, identity, temp_dir, policies).await
+    }
+
+    /// Like [`Self::start_with_policy_dir`], but runs the sidecar of the
+    /// [other version](crate::programs::other_checkout) if there is one.
+    ///
+    /// # Panics
+    /// See [`Self::start`].
+    pub async fn start_other_version(
+        environment: &[(&str, OsString)],
+        identity: &str,
+        policies: &Path,
+    ) -> Self {
+        let program = OTHER_PROGRAM.as_deref().unwrap_or(PROGRAM);
+        let temp_dir = TempDir::with_prefix("pawl-sidecar-").expect("the directory can be created");
+        Self::launch(program, environment, identity, temp_dir, policies).await
     }
 
     async fn launch(
+        program: &'static str,
         environment: &[(&str, OsString)],
         identity: &str,
         temp_dir: TempDir,
@@ -127,10 +153,11 @@ impl SidecarProcess {
 
         let start = Clock::system().now();
         let mut sidecar = Self {
-            process: spawn_process(&arguments, environment, temp_dir.path()),
+            process: spawn_process(program, &arguments, environment, temp_dir.path()),
             api,
             admin,
             startup_time: Duration::ZERO,
+            program,
             arguments,
             environment: environment
                 .iter()
@@ -156,7 +183,12 @@ impl SidecarProcess {
             .map(|(name, value)| (name.as_str(), value.clone()))
             .collect();
         let start = Clock::system().now();
-        self.process = spawn_process(&self.arguments, &environment, self.temp_dir.path());
+        self.process = spawn_process(
+            self.program,
+            &self.arguments,
+            &environment,
+            self.temp_dir.path(),
+        );
         self.wait_until_ready(start).await;
     }
 
@@ -271,12 +303,13 @@ impl SidecarProcess {
 }
 
 fn spawn_process(
+    name: &'static str,
     arguments: &[String],
     environment: &[(&str, OsString)],
     log_dir: &Path,
 ) -> ChildProcess {
     let program = ProgramSpec {
-        name: "pawl-sidecar",
+        name,
         install_command: "cargo build --workspace --bins",
     };
 

@@ -129,7 +129,11 @@ impl CronJob {
         // One run in four fails, so that another replica has to take over.
         let fails = (tick as usize / 2 + replica).is_multiple_of(4);
 
-        let mut command = Command::new(programs::find("pawl").expect("pawl has been built"));
+        // If there are two versions, each `pawl` meets the sidecars of both.
+        let other = programs::find_other("pawl").filter(|_| tick.is_multiple_of(3));
+        let program = other.or_else(|| programs::find("pawl"));
+
+        let mut command = Command::new(program.expect("pawl has been built"));
         command
             .args(["run", "--connect", "3s", "-E", &SKIPPED.to_string()])
             .args(wait)

@@ -214,9 +214,15 @@ impl SimulatedPod {
         }
 
         let name = format!("pod-{number}");
+        // The other version starts both before and after this one has set up the server.
+        let sidecar = if number.is_multiple_of(2) {
+            SidecarProcess::start_other_version(&environment, &name, policies.path()).await
+        } else {
+            SidecarProcess::start_with_policy_dir(&environment, &name, policies.path()).await
+        };
+
         Self {
-            sidecar: SidecarProcess::start_with_policy_dir(&environment, &name, policies.path())
-                .await,
+            sidecar,
             proxies,
             backend_spec,
             policies,

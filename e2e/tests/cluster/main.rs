@@ -21,7 +21,7 @@ use std::{
     process::ExitCode,
 };
 
-use pawl_e2e::cluster::images::TestImage;
+use pawl_e2e::{cluster::images::TestImage, programs::other_checkout};
 use pawl_kit::clock::Clock;
 
 mod bank;
@@ -131,6 +131,7 @@ const TESTS: &[ClusterTest] = tests![
     kind::locks_move_and_pods_start_while_a_node_is_frozen,
     upgrade::the_chart_is_upgraded_under_load
         => "runs an upgrade under load",
+    upgrade::another_version_is_upgraded_and_rolled_back_under_load,
     documents::the_readme_and_the_tutorials_work_as_written
         => "follows whole pages of the documentation",
     documents::documented_install_upgrade_and_uninstall_work
@@ -156,6 +157,8 @@ fn reason_to_ignore(name: &str, kube: &KubeCluster) -> Option<&'static str> {
         Some("it changes the node, so only `make cluster-test` runs it")
     } else if name.starts_with("kind::") && kind::cluster_name().is_none() {
         Some("only `make kind-test` runs it")
+    } else if name.starts_with("upgrade::another_version") && other_checkout().is_none() {
+        Some("only `make compatibility` runs it")
     } else {
         None
     }

@@ -5,10 +5,14 @@ use std::{
     thread,
 };
 
-use pawl_e2e::chart::chart_dir;
+use pawl_e2e::{
+    chart::chart_dir,
+    cluster::images,
+    programs::{find_other, other_checkout},
+};
 
 use super::{
-    bank, injection, install,
+    bank, documents, injection, install,
     kube::{KubeCluster, TIMEOUT_SECS},
     monitoring,
 };
@@ -35,7 +39,6 @@ pub(super) fn the_chart_is_upgraded_under_load(kube: &KubeCluster) {
         bank::metric(kube, "bank_deductions_total").filter(|count| *count > 20.0)
     });
     let pods_before = pod_snapshot(kube);
-    let balance_before = bank::metric(kube, "bank_expected_balance").unwrap();
 
     let is_done = AtomicBool::new(false);
     let reviewed = thread::scope(|scope| {
@@ -86,6 +89,16 @@ pub(super) fn the_chart_is_upgraded_under_load(kube: &KubeCluster) {
         pods_before,
         "the upgrade replaced or restarted pods"
     );
+    assert_bank_is_healthy(kube);
+
+    bank::uninstall(kube);
+}
+
+/// Asserts that the bank makes progress, has lost nothing, and has two sidecars that are ready.
+fn assert_bank_is_healthy(kube: &KubeCluster) {
+    let balance_before = kube.wait_until("the bank responds", TIMEOUT_SECS, || {
+        bank::metric(kube, "bank_expected_balance")
+    });
     kube.wait_until("deductions continue", TIMEOUT_SECS, || {
         bank::metric(kube, "bank_expected_balance").filter(|now| *now < balance_before - 0.5)
     });
@@ -101,6 +114,104 @@ pub(super) fn the_chart_is_upgraded_under_load(kube: &KubeCluster) {
         let pods = &policies["items"][0]["status"]["pods"];
         (pods["current"] == 2 && pods["ready"] == 2).then_some(())
     });
+}
+
+/// Installs the chart of the other version, with images of its programs.
+fn install_other_version(kube: &KubeCluster) {
+    let layout = kube.own_layout().unwrap();
+    let image_values = ["operator", "sidecar"].map(|part| {
+        let repository = format!("localhost/pawl-cluster/other-{part}");
+        let program = find_other(&format!("pawl-{part}")).unwrap();
+        let recipe = images::program_recipe(part, &program, &format!("{repository}:other"));
+        let archive = images::build(&layout, &recipe.unwrap()).unwrap();
+        images::load(&layout, &archive).unwrap();
+
+        format!("{part}.image.repository={repository},{part}.image.tag=other")
+    });
+
+    let chart = other_checkout().unwrap().join("charts/pawl");
+    let values = "operator.replicas=2";
+    kube.install_chart(
+        "pawl",
+        &chart,
+        install::NAMESPACE,
+        values,
+        &image_values.join(","),
+    );
+    install::wait_until_old_pods_are_gone(kube);
+}
+
+/// Returns the names of the bank's pods that have the sidecar of the other version, and the names
+/// of the rest.
+fn pods_by_version(kube: &KubeCluster) -> [Vec<String>; 2] {
+    let label = "app.kubernetes.io/component=bank";
+    let list = kube.get(&["pods", "-n", bank::NAMESPACE, "-l", label]);
+
+    let mut other = Vec::new();
+    let mut own = Vec::new();
+    for pod in list["items"].as_array().unwrap() {
+        let name = pod["metadata"]["name"].as_str().unwrap().to_owned();
+        let image = pod["spec"]["initContainers"][0]["image"].as_str().unwrap();
+        if image.ends_with(":other") {
+            other.push(name);
+        } else {
+            own.push(name);
+        }
+    }
+    [other, own]
+}
+
+/// Deletes one of the bank's pods, and waits until its successor is ready.
+fn replace_pod(kube: &KubeCluster, pod: &str) {
+    install::wait_until_old_pods_are_gone(kube);
+    kube.run(&["delete", "pod", "-n", bank::NAMESPACE, pod]);
+    for pod in pods_by_version(kube).concat() {
+        kube.wait_for_pod(bank::NAMESPACE, &pod);
+    }
+}
+
+/// Makes the operator deliver the policy again, with any defaults of the installed CRD.
+fn edit_policy(kube: &KubeCluster, idle: &str) {
+    let policy = "lockpolicy/pawl-demo-postgres-advisory";
+    let patch = format!(r#"{{"spec":{{"lease":{{"idle":"{idle}"}}}}}}"#);
+    kube.run(&[
+        "patch",
+        "-n",
+        bank::NAMESPACE,
+        policy,
+        "--type=merge",
+        "-p",
+        &patch,
+    ]);
+
+    kube.wait_until("the operator has seen the edit", TIMEOUT_SECS, || {
+        let policy = kube.get(&["-n", bank::NAMESPACE, policy]);
+        (policy["status"]["observedGeneration"] == policy["metadata"]["generation"]).then_some(())
+    });
+}
+
+/// Each of the two operators manages sidecars of both versions, which share a key.
+pub(super) fn another_version_is_upgraded_and_rolled_back_under_load(kube: &KubeCluster) {
+    monitoring::install(kube);
+    install_other_version(kube);
+    bank::install(kube, "sidecar", 2);
+    assert_bank_is_healthy(kube);
+
+    install::install(kube);
+    let [other, _] = pods_by_version(kube);
+    replace_pod(kube, &other[0]);
+    let [other, own] = pods_by_version(kube);
+    assert_eq!([other.len(), own.len()], [1, 1]);
+    edit_policy(kube, "7m");
+    assert_bank_is_healthy(kube);
+
+    let other_sidecar = find_other("pawl-sidecar").unwrap();
+    documents::roll_back(kube, other_sidecar.parent().unwrap());
+    replace_pod(kube, &other[0]);
+    assert_eq!(pods_by_version(kube).map(|pods| pods.len()), [1, 1]);
+    edit_policy(kube, "8m");
+    assert_bank_is_healthy(kube);
 
     bank::uninstall(kube);
+    install::install(kube);
 }
