@@ -67,7 +67,9 @@ impl Slot {
         let entry_waiter = self.queue_entry_waiter(now)?;
 
         let is_exclusive = first.mode == LockMode::Exclusive;
-        let may_idle = is_exclusive && self.may_retain && self.was_used_recently(now);
+        // One worker takes a different permit each time, and so would end up retaining them all.
+        let is_retainable = is_exclusive && entry_waiter.kind != LeaseKind::Permit;
+        let may_idle = is_retainable && self.may_retain && self.was_used_recently(now);
         let has_local_queue = self.queue.len() > 1 || matches!(self.phase, SlotPhase::Holding(_));
         let attempt = AttemptState {
             id,

@@ -6,7 +6,7 @@ use std::time::Duration;
 use pawl_lock::{
     BackendError, BackendToken, Instant,
     backend::{AcquireResponse, BusyInfo, HoldGrant, ReleaseResponse, RenewResponse},
-    lease::{LockMode, QueueOrder, RenewMode},
+    lease::{LeaseKind, LockMode, QueueOrder, RenewMode},
     slot::{BackendCall, CallId, CallResponse, SlotAction, SlotEvent},
 };
 
@@ -188,7 +188,7 @@ fn hold_is_not_retained_if_the_key_was_used_once_or_wanted_elsewhere() {
 
 /// Creates a slot that has just released a hold with the token 7, and is acquiring the key again.
 /// Also returns the id of that call.
-fn reacquiring_slot() -> (SlotHarness, CallId) {
+fn reacquiring_slot(kind: LeaseKind) -> (SlotHarness, CallId) {
     let (mut harness, lease) = SlotHarness::with_lease(7);
     let (call_id, _) = harness.release(lease).take_call();
     let released = ReleaseResponse {
@@ -197,8 +197,9 @@ fn reacquiring_slot() -> (SlotHarness, CallId) {
     };
     harness.respond(call_id, CallResponse::Release(Ok(released)));
 
-    harness.acquire(LockMode::Exclusive, 5_000, RenewMode::Auto);
-    let (call_id, _) = harness.take_call();
+    let mut waiter = harness.new_waiter(LockMode::Exclusive, 5_000, RenewMode::Auto);
+    waiter.kind = kind;
+    let (call_id, _) = harness.handle(SlotEvent::Acquire(waiter)).take_call();
     (harness, call_id)
 }
 
@@ -213,7 +214,7 @@ fn is_retained(harness: &mut SlotHarness) -> bool {
 fn hold_is_not_retained_if_another_sidecar_held_the_key_in_between() {
     // A previous token of 0 stands for none. 7 is this slot's own last token.
     for (previous, should_retain) in [(0, true), (7, true), (8, false)] {
-        let (mut harness, call_id) = reacquiring_slot();
+        let (mut harness, call_id) = reacquiring_slot(LeaseKind::Lock);
         let granted = HoldGrant {
             token: BackendToken::try_new(9).unwrap(),
             previous: BackendToken::try_new(previous).ok(),
@@ -234,11 +235,21 @@ fn hold_is_not_retained_if_another_sidecar_held_the_key_in_between() {
     }
 }
 
+#[test]
+fn a_permit_is_never_retained() {
+    for (kind, should_retain) in [(LeaseKind::Lock, true), (LeaseKind::Permit, false)] {
+        let (mut harness, call_id) = reacquiring_slot(kind);
+        harness.respond(call_id, grant_response(9, None));
+
+        assert_eq!(is_retained(&mut harness), should_retain, "{kind:?}");
+    }
+}
+
 /// A handover does not include the previous token, so the busy response alone must rule out
 /// retention.
 #[test]
 fn hold_is_not_retained_if_the_key_was_busy() {
-    let (mut harness, call_id) = reacquiring_slot();
+    let (mut harness, call_id) = reacquiring_slot(LeaseKind::Lock);
     harness.respond(
         call_id,
         CallResponse::Acquire(Ok(AcquireResponse::Busy(BusyInfo::default()))),
