@@ -6,7 +6,11 @@
 
 use std::{io, pin::pin};
 
-use futures::{AsyncBufReadExt as _, AsyncReadExt as _};
+use futures::{
+    AsyncBufReadExt as _, AsyncReadExt as _, StreamExt as _,
+    stream::{self, BoxStream},
+};
+use http::{HeaderValue, header::ACCEPT_ENCODING};
 use http_body_util::Limited;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use kube::{Client, Resource, api::GetParams, core::Request};
@@ -67,6 +71,39 @@ where
 
     let parsed = parser.join_all().await.pop().expect("there is one parser");
     parsed.map_err(kube::Error::SerdeError)
+}
+
+/// Sends a request, and parses each line of its response as `T`.
+///
+/// kube's `request_events` would fail on invalid UTF-8, which the API server passes on from any
+/// tenant's `managedFields`.
+pub(crate) async fn read_lines<T>(
+    client: &Client,
+    request: BuiltRequest,
+) -> kube::Result<BoxStream<'static, kube::Result<T>>>
+where
+    T: DeserializeOwned + Send + 'static,
+{
+    let mut request = request.map_err(kube::Error::BuildRequest)?;
+    // Compression would delay the lines.
+    request
+        .headers_mut()
+        .insert(ACCEPT_ENCODING, HeaderValue::from_static("identity"));
+    let body = Box::pin(client.request_stream(request).await?);
+
+    let lines = stream::try_unfold(body, |mut body| async move {
+        let mut line = Vec::new();
+        body.read_until(b'\n', &mut line)
+            .await
+            .map_err(kube::Error::ReadEvents)?;
+        if !line.ends_with(b"\n") {
+            return Ok(None);
+        }
+
+        let parsed = serde_json::from_str(&String::from_utf8_lossy(&line));
+        Ok(Some((parsed.map_err(kube::Error::SerdeError)?, body)))
+    });
+    Ok(lines.boxed())
 }
 
 /// Reads one object of kind `K` as `T`. Returns `None` if it does not exist.

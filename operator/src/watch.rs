@@ -139,7 +139,9 @@ impl<O: Observed> CachingWatch<O> {
     }
 
     async fn back_off(&mut self, error: &kube::Error) {
-        if matches!(error, kube::Error::Api(status) if status.code == GONE) {
+        // A watch that resumed would meet the same unreadable event again.
+        let is_unreadable = matches!(error, kube::Error::SerdeError(_));
+        if is_unreadable || matches!(error, kube::Error::Api(status) if status.code == GONE) {
             self.state = WatchState::Unlisted;
         }
 
@@ -184,9 +186,7 @@ impl<O: Observed> CachingWatch<O> {
             version: version.clone(),
         };
 
-        let request = request.map_err(kube::Error::BuildRequest)?;
-        let events = self.client.request_events(request).await?;
-        let events = events.boxed();
+        let events = response::read_lines(&self.client, request).await?;
         self.state = WatchState::Connected { version, events };
         self.concern.clear();
         Ok(None)

@@ -12,6 +12,8 @@ fn pod(name: &str, uid: &str) -> Value {
 
 /// Runs a watch against a server that expects each query to contain a text, and responds with a
 /// JSON document. Returns the batches of changes, each as (uid, is_deleted) pairs.
+///
+/// A `~` in a response stands for a byte that is not valid UTF-8.
 async fn changes_for(exchanges: Vec<(&'static str, Value)>) -> Value {
     let (service, mut calls) = tower_test::mock::pair::<http::Request<Body>, Response<Body>>();
     let client = Client::new(service, "default");
@@ -22,7 +24,8 @@ async fn changes_for(exchanges: Vec<(&'static str, Value)>) -> Value {
             let (request, responder) = calls.next_request().await.unwrap();
             let query = request.uri().query().unwrap();
             assert!(query.contains(expected), "{query} lacks {expected}");
-            let body = Bytes::from(format!("{response}\n"));
+            let corrupt = |byte| if byte == b'~' { 0xff } else { byte };
+            let body: Bytes = format!("{response}\n").bytes().map(corrupt).collect();
             responder.send_response(Response::new(body.into()));
         }
         calls.next_request().await;
@@ -65,4 +68,27 @@ async fn a_watch_resumes_after_errors_and_lists_again_when_its_version_is_gone()
         [["1", false], ["2", true], ["3", true], ["4", false]],
     ]);
     assert_eq!(batches, expected);
+}
+
+#[tokio::test(start_paused = true)]
+async fn no_object_of_a_tenant_stops_the_watch() {
+    let mut hostile = pod("hostile", "2");
+    hostile["metadata"]["managedFields"] = json!([{"fieldsV1": {"f:~": {}}}]);
+    let list = |items: Value| json!({"metadata": {"resourceVersion": "1"}, "items": items});
+
+    let batches = changes_for(vec![
+        ("limit=500", list(json!([]))),
+        (
+            "resourceVersion=1",
+            json!({"type": "ADDED", "object": hostile}),
+        ),
+        (
+            "resourceVersion=2",
+            json!({"type": "ADDED", "object": "unreadable"}),
+        ),
+        ("limit=500", list(json!([hostile]))),
+    ])
+    .await;
+
+    assert_eq!(batches, json!([[], [["2", false]], [["2", false]]]));
 }
