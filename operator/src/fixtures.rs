@@ -234,6 +234,11 @@ impl FakeApi {
         }
     }
 
+    /// Stops buffering without delivering the buffered events, as if their watch were stuck.
+    pub(crate) fn drop_buffered_events(&self) {
+        self.state().buffered_events = None;
+    }
+
     /// Deletes an object on behalf of another client.
     pub(crate) fn delete(&self, path: &'static str) {
         let selection = ResourceSelection::from_uri(&Uri::from_static(path));

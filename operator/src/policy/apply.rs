@@ -20,8 +20,11 @@ use k8s_openapi::{
 };
 use kube::{
     Api, Client, ResourceExt as _,
-    api::{DeleteParams, Patch, Preconditions},
-    runtime::events::{Event, Recorder, Reporter},
+    api::{DeleteParams, ListParams, ObjectList, Patch, Preconditions},
+    runtime::{
+        events::{Event, Recorder, Reporter},
+        reflector::{ObjectRef, Store},
+    },
 };
 use pawl_crds::{
     LockPolicyStatus,
@@ -80,6 +83,8 @@ impl<'a> ExpectedPolicy<'a> {
 pub(super) enum ApplyError {
     #[error("the policy has changed since it was read")]
     Outdated,
+    #[error("the watch has not yet reported the pod {0}, which may hold leases")]
+    UnknownHolder(String),
     #[error("{action} failed: {source}")]
     Call {
         action: &'static str,
@@ -91,7 +96,7 @@ impl ApplyError {
     /// Returns a stable label for logs and metrics.
     pub(super) fn category(&self) -> &'static str {
         match self {
-            Self::Outdated => "conflict",
+            Self::Outdated | Self::UnknownHolder(_) => "conflict",
             Self::Call { source, .. } => source.category(),
         }
     }
@@ -101,6 +106,7 @@ impl ApplyError {
     pub(super) fn is_stale(&self) -> bool {
         match self {
             Self::Outdated => true,
+            Self::UnknownHolder(_) => false,
             Self::Call { source, .. } => source.is_conflict() || source.is_not_found(),
         }
     }
@@ -127,6 +133,33 @@ impl ApiWriter {
         let read = response::get::<ConfigMap, _>(&self.client, Some(namespace), name);
         let map = call_api("reading the ConfigMap", read).await?;
         Ok(map.map(|ObservedConfigMap(map)| map))
+    }
+
+    /// Fails unless `cache` knows every pod that may hold leases of a policy. This must precede the
+    /// decision that no such lease is left, because a watch can lag for any length of time.
+    pub(super) async fn check_holders_are_cached(
+        &self,
+        namespace: &str,
+        policy: &str,
+        cache: &Store<ObservedPod>,
+    ) -> Result<(), ApplyError> {
+        let params = ListParams::default().labels(&pod::label_selector());
+        let request = requests::<ObservedPod>(Some(namespace)).list(&params);
+        let pods: ObjectList<ObservedPod> =
+            call_api("listing the pods", response::read(&self.client, request)).await?;
+
+        let may_hold = |pod: &ObservedPod| {
+            pod::may_hold_leases(pod) && pod::policy_names(pod).contains(policy)
+        };
+        let is_cached = |pod: &ObservedPod| {
+            let cached = cache.get(&ObjectRef::from_obj(pod));
+            cached.is_some_and(|cached| pod::uid(&cached) == pod::uid(pod) && may_hold(&cached))
+        };
+
+        match pods.iter().find(|pod| may_hold(pod) && !is_cached(pod)) {
+            Some(pod) => Err(ApplyError::UnknownHolder(pod.name_any())),
+            None => Ok(()),
+        }
     }
 
     /// Replaces the ConfigMap `stored` with `desired`, or creates it if `stored` is `None`.

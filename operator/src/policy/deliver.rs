@@ -33,14 +33,14 @@ pub(super) async fn deliver(
 ) -> Result<DeliveryOutcome, ApplyError> {
     let namespace = policy.namespace();
     let name = policy.name();
-    let holders = context.possible_holders(namespace, name);
+    let holders = || context.possible_holders(namespace, name);
     let names = [record::config_map_name(name), render::config_map_name(name)];
 
     // Plan against the cache first, which needs no API calls if nothing has to change.
     let mut stored = names
         .each_ref()
         .map(|name| context.config_map(namespace, name));
-    let (delivery, desired) = plan(policy, parsed, &stored, holders.clone());
+    let (delivery, desired) = plan(policy, parsed, &stored, holders());
     if stored.iter().zip(&desired).all(is_up_to_date) {
         return Ok(delivery);
     }
@@ -55,7 +55,13 @@ pub(super) async fn deliver(
             .await?
             .map(Arc::new);
     }
-    let (delivery, desired) = plan(policy, parsed, &stored, holders);
+    if has_predecessor(policy, &stored) {
+        context
+            .writer
+            .check_holders_are_cached(namespace, name, &context.pods)
+            .await?;
+    }
+    let (delivery, desired) = plan(policy, parsed, &stored, holders());
 
     let expected = ExpectedPolicy::unchanged(policy);
     for pair in stored.iter().zip(&desired) {
@@ -73,6 +79,12 @@ pub(super) async fn deliver(
     }
 
     Ok(delivery)
+}
+
+/// Returns whether the location record belongs to an earlier policy with the same name.
+fn has_predecessor(policy: &ObservedPolicy, [record_map, _]: &PolicyConfigMaps) -> bool {
+    let record = record_map.as_deref().map(LocationRecord::from_config_map);
+    matches!(record, Some(Ok(Some(record))) if policy.metadata.uid.as_ref() != Some(&record.uid))
 }
 
 /// Decides whether the policy can be delivered, and returns the desired state of its ConfigMaps.

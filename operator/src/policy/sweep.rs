@@ -77,14 +77,28 @@ async fn remove_record_if_unused(map: &ConfigMap, context: &ReconcileContext) {
 
     // If the ConfigMap is empty, the policy was never delivered, and so has no leases.
     let max_ttl = record.map(|record| record.max_ttl).unwrap_or_default();
-    let holders = context.possible_holders(namespace, name);
-    let leases_may_exist = holders.required_wait(max_ttl).is_some();
-    if leases_may_exist {
+    let leases_may_exist = || {
+        let holders = context.possible_holders(namespace, name);
+        holders.required_wait(max_ttl).is_some()
+    };
+    if leases_may_exist() {
         return;
     }
 
-    let expected = ExpectedPolicy::deleted(namespace, name);
-    if let Err(error) = context.writer.delete_config_map(expected, map).await
+    let removal = async {
+        let writer = &context.writer;
+        writer
+            .check_holders_are_cached(namespace, name, &context.pods)
+            .await?;
+        // The cache may have caught up during that call.
+        if leases_may_exist() {
+            return Ok(());
+        }
+        writer
+            .delete_config_map(ExpectedPolicy::deleted(namespace, name), map)
+            .await
+    };
+    if let Err(error) = removal.await
         && !error.is_stale()
     {
         tracing::warn!(namespace, policy = name, %error, "failed to remove the location record of a deleted policy");

@@ -113,3 +113,34 @@ async fn a_record_that_has_changed_is_neither_deleted_nor_overwritten() {
     })
     .await;
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_pod_that_the_watch_has_missed_keeps_a_policy_from_moving() {
+    with_harness(|harness| async move {
+        harness.api.put(POLICY_PATH, postgres_policy("a"));
+
+        let scenario = async {
+            sleep_secs(1).await;
+            let mut holder = pod(&json!({}));
+            holder["spec"]["nodeName"] = "node".into();
+            harness.api.pause_watches();
+            harness.api.put(POD_PATH, holder);
+            harness.api.drop_buffered_events();
+
+            harness.api.delete(POLICY_PATH);
+            harness.api.delete(CONFIG_MAP_PATH);
+            sleep_secs(30).await;
+            assert_eq!(harness.recorded_uid(), "a");
+
+            harness.api.put(POLICY_PATH, postgres_policy("b"));
+            sleep_secs(30).await;
+            assert_eq!(harness.mounted_document(), "");
+
+            harness.api.delete(POD_PATH);
+            sleep_secs(60).await;
+            assert!(harness.mounted_document().contains("//b:"));
+        };
+        harness.run_as_leader(scenario).await;
+    })
+    .await;
+}
