@@ -4,6 +4,7 @@ use pawl_crds::names::{
     SIDECAR_CONTAINER,
     annotations::{ADMIN_PORT, INJECTED, PORT},
 };
+use pawl_lock::Owner;
 use serde_json::Value;
 
 use super::{
@@ -59,6 +60,14 @@ fn pod_conflicts(pod: RawPod<'_>, is_injected: bool) -> Vec<PodRefusal> {
     let spec = pod.spec();
     let has_annotation = |name| pod.annotations().is_some_and(|all| all.contains_key(name));
     let mut refusals = Vec::new();
+
+    if pod.name().len() > Owner::MAX_LEN {
+        let problem = format!(
+            "names the owner of leases, which can have {} bytes",
+            Owner::MAX_LEN
+        );
+        refusals.push(PodRefusal::new("metadata.name", problem, "shorten it"));
+    }
 
     if spec["hostNetwork"] == true {
         refusals.push(PodRefusal::new(

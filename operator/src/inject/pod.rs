@@ -86,6 +86,11 @@ impl<'a> RawPod<'a> {
         Ok(pod)
     }
 
+    /// Returns the name, which is empty if the API server has yet to generate it.
+    pub(super) fn name(self) -> &'a str {
+        self.0["metadata"]["name"].as_str().unwrap_or_default()
+    }
+
     pub(super) fn spec(self) -> &'a Value {
         &self.0["spec"]
     }

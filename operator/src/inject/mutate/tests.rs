@@ -65,6 +65,10 @@ fn every_conflict_names_the_field_and_the_remedy() {
             "spec.hostNetwork: all processes of the node could use the lock API; remove hostNetwork",
         ),
         (
+            pod_with("/metadata/name", json!("n".repeat(129))),
+            "metadata.name: names the owner of leases, which can have 128 bytes",
+        ),
+        (
             pod_with("/spec/os", json!({"name": "windows"})),
             "spec.os.name: the sidecar does not run on Windows; remove the label",
         ),
