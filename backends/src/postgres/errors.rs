@@ -81,7 +81,8 @@ pub(super) enum PostgresError {
     /// The schema has an earlier revision, and the role does not own its objects.
     #[error(
         "the schema \"{schema}\" needs an upgrade that this role may not make: have its owner run \
-         backends/src/postgres/schema/*.sql of Pawl {}, as in docs/backends/postgres.md",
+         tables.sql, epochs.sql, helpers.sql, queue.sql, calls.sql and upkeep.sql of Pawl {}, and \
+         then the GRANTs, as in docs/backends/postgres.md",
         env!("CARGO_PKG_VERSION")
     )]
     UpgradeDenied {

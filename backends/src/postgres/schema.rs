@@ -92,16 +92,16 @@ pub(super) async fn ensure_installed(
     }
 
     let quoted = schema.quoted();
-    // An error leaves this transaction open. That is harmless, because the caller then closes the
-    // connection.
-    client
+    let install = async {
+        // An error leaves this transaction open. That is harmless, because the caller then closes
+        // the connection.
+        client
         .batch_execute(&format!(
             "BEGIN; SET LOCAL synchronous_commit = on; SET LOCAL pawl.was_used = {was_used}; \
-             SELECT pg_catalog.pg_advisory_xact_lock(pg_catalog.hashtextextended('pawl schema {quoted}', 0))"
+                 SELECT pg_catalog.pg_advisory_xact_lock(pg_catalog.hashtextextended('pawl schema {quoted}', 0))"
         ))
         .await?;
 
-    let install = async {
         query(client, &trust::set_shared_owner_sql(config)).await?;
 
         // Create the schema before it is checked, so that no other role can create it in between.
@@ -220,7 +220,7 @@ mod tests {
             (SCHEMA_REVISION, &*digest),
             (
                 1,
-                "d454f342a9bfc03efd6689dcf2acfb0a8ff6b80d66ce79abaa0bd353e7bb8c74"
+                "9c89d3f6afcb18b0fbd46e9a778ede09c3659b35d2e5d415aea348e7e742441c"
             ),
             "the SQL has changed. If this revision is unreleased, just update the digest. Otherwise \
              follow docs/development/changing-a-format.md."

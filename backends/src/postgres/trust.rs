@@ -68,9 +68,9 @@ const UNTRUSTED_ROLE_SQL: &str = "
     SELECT CASE holder WHEN 0 THEN 'PUBLIC' ELSE pg_get_userbyid(holder) END, description
     FROM rights WHERE holder IS NULL OR holder NOT IN (SELECT oid FROM trusted) LIMIT 1";
 
-/// Switches to a trusted role whose rights the login inherits, and that may create the schema's
-/// objects. Prefers a role that the policy names to the database's owner. A superuser is a member
-/// of every role, and stays itself.
+/// Switches to a trusted role whose rights the login inherits, and that may create or replace the
+/// schema's objects. Prefers a role that the policy names to the database's owner. A superuser is a
+/// member of every role, and stays itself.
 const SET_SHARED_OWNER_SQL: &str = "
     SELECT set_config('role', (
       SELECT coalesce((
@@ -82,6 +82,8 @@ const SET_SHARED_OWNER_SQL: &str = "
                                       THEN 'SET' ELSE 'MEMBER' END)
           AND coalesce(has_schema_privilege(r.oid, to_regnamespace(quote_ident($schema)), 'CREATE'),
                        has_database_privilege(r.oid, d.oid, 'CREATE'))
+          AND NOT EXISTS (SELECT FROM pg_proc p WHERE p.pronamespace = to_regnamespace(quote_ident($schema))
+                          AND NOT pg_has_role(r.oid, p.proowner, 'USAGE'))
         ORDER BY array_position($roles, r.rolname) LIMIT 1
       ), current_user)), true)";
 

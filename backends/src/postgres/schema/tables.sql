@@ -11,6 +11,9 @@
 
 DO $$
 BEGIN
+  -- A sidecar takes this lock too, before it reads the revision.
+  PERFORM pg_catalog.pg_advisory_xact_lock(pg_catalog.hashtextextended('pawl schema "pawl"', 0));
+
   -- CREATE SCHEMA IF NOT EXISTS would require the privilege to create schemas even if this one
   -- already exists.
   IF to_regnamespace('"pawl"') IS NULL THEN

@@ -154,13 +154,27 @@ async fn a_role_that_may_not_upgrade_is_told_which_sql_to_run() {
     let config = || as_user(config_at(&server.url(), PostgresMode::Row), "app", "");
 
     let error = expect_acquire_error(config(), ErrorCategory::Config).await;
-    assert!(
-        error.to_string().contains("schema/*.sql of Pawl"),
-        "{error}"
-    );
+    assert!(error.to_string().contains("upkeep.sql of Pawl"), "{error}");
 
     server.sql(&schema_sql(&SchemaName::default()));
     assert_locking_works(config()).await;
+}
+
+#[tokio::test]
+async fn the_owner_upgrades_the_schema_even_if_it_has_joined_a_trusted_role() {
+    let server = PostgresServer::start(PostgresOptions::default());
+    server.sql(
+        "CREATE ROLE team; CREATE ROLE app LOGIN IN ROLE team; \
+         CREATE SCHEMA pawl AUTHORIZATION app; GRANT ALL ON SCHEMA pawl TO team",
+    );
+    server.sql(&format!(
+        "SET ROLE app; {}",
+        sql_of_revision(EARLIER, EARLIER)
+    ));
+
+    let mut config = as_user(config_at(&server.url(), PostgresMode::Row), "app", "");
+    config.trusted_roles = vec!["team".to_owned()];
+    assert_locking_works(config).await;
 }
 
 #[tokio::test]
