@@ -27,7 +27,8 @@
 --          expiry, and 4 for the rest of its minHold.
 --
 -- A later version may append ADDITIONS, ";NAME=VALUE" without whitespace, to the first field of a
--- HEAD, an ENTRY or a mark. Every rewrite keeps them, and the fast paths do not match such a head.
+-- HEAD, an ENTRY or a mark. They stay until the mark is forgotten or the entry's own sidecar
+-- replaces it. The fast paths do not match such a head.
 -- The head's format number also covers ENTRIES. FLOORS has none, because reading it would cost each
 -- acquire a command. Another format of it must have another Redis type.
 --
