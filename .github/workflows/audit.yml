@@ -7,6 +7,8 @@ on:
   pull_request:
     paths: [Cargo.lock, deny.toml]
   workflow_dispatch:
+  # A release waits for this workflow.
+  workflow_call:
 
 permissions:
   contents: read

@@ -67,20 +67,70 @@ jobs:
           cache-key: kind
       - run: make kind-test
 
+  compatibility:
+    name: make compatibility
+    runs-on: ubuntu-24.04
+    timeout-minutes: 150
+    container:
+      image: rust:1.95-bookworm
+      options: --privileged
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: ./.github/actions/prepare
+        with:
+          cache-key: test
+      - name: Find the previous release
+        id: previous
+        run: >-
+          git for-each-ref --merged HEAD --no-contains HEAD --sort=-version:refname --count=1
+          --format='tag=%(refname:short)' 'refs/tags/v*' >>"$GITHUB_OUTPUT"
+      - run: make compatibility FROM="$PREVIOUS"
+        if: steps.previous.outputs.tag != ''
+        env:
+          PREVIOUS: ${{ steps.previous.outputs.tag }}
+
+  rehearse:
+    name: make rehearse
+    needs: make
+    runs-on: ubuntu-24.04
+    timeout-minutes: 45
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          fetch-depth: 0
+          persist-credentials: false
+      - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
+        with:
+          name: release-files
+          path: target/release-files/
+      - run: make rehearse
+
+  audit:
+    name: Audit
+    uses: ./.github/workflows/audit.yml
+
   macos:
     name: macOS
     uses: ./.github/workflows/macos.yml
 
   publish:
-    name: make publish
+    name: make publish (${{ matrix.part }})
     if: github.event_name == 'push' && github.ref_type == 'tag'
-    needs: [make, test, kind, macos]
+    needs: [make, test, kind, compatibility, rehearse, audit, macos]
+    # Most registries refuse a second upload, so each part is a job that can be retried alone.
+    strategy:
+      fail-fast: false
+      matrix:
+        part: [programs, images, python, typescript, java, rust, go]
     runs-on: ubuntu-24.04
     timeout-minutes: 30
-    # This environment has the signing key, the required approvals, and a rule that admits only tags.
+    # This environment has the credentials, the required approvals, and a rule that admits only tags.
     environment: release
     permissions:
-      # To create the GitHub release.
+      # To create the GitHub release and the Go module's tag.
       contents: write
       # To push images and charts.
       packages: write
@@ -92,35 +142,50 @@ jobs:
         with:
           persist-credentials: false
       - name: Install the tools, before any secret is in the environment
-        run: scripts/need-cosign && scripts/need-packages skopeo=skopeo
+        run: make needs-publish && rustup toolchain install
       - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
         with:
           name: release-files
           path: target/release-files/
       - uses: actions/attest-build-provenance@a2bbfa25375fe432b6a289bc6b6cd05ecd0c4c32 # v4.1.0
+        if: matrix.part == 'programs'
         with:
           subject-checksums: target/release-files/SHA256SUMS
       - uses: actions/download-artifact@3e5f45b2cfb9172054b4087a40e8e0b5a5461e7c # v8.0.1
+        if: matrix.part == 'programs'
         with:
           pattern: macos-files-*
           merge-multiple: true
           path: target/macos-files/
       - uses: actions/attest-build-provenance@a2bbfa25375fe432b6a289bc6b6cd05ecd0c4c32 # v4.1.0
+        if: matrix.part == 'programs'
         with:
           subject-path: target/macos-files/*.tar.gz
       - name: Log in to the registry
+        if: matrix.part == 'images'
         run: |
           echo "$TOKEN" | skopeo login ghcr.io --username "$GITHUB_ACTOR" --password-stdin --authfile "$HOME/.docker/config.json"
           echo "$TOKEN" | helm registry login ghcr.io --username "$GITHUB_ACTOR" --password-stdin
         env:
           TOKEN: ${{ github.token }}
+      - name: Let git push with GH_TOKEN
+        if: matrix.part == 'go'
+        run: git config credential.helper '!gh auth git-credential'
       - run: make publish
         env:
+          PARTS: ${{ matrix.part }}
+          PYPI_TOKEN: ${{ matrix.part == 'python' && secrets.PYPI_TOKEN || '' }}
+          NPM_TOKEN: ${{ matrix.part == 'typescript' && secrets.NPM_TOKEN || '' }}
+          MAVEN_LOGIN: ${{ matrix.part == 'java' && secrets.MAVEN_LOGIN || '' }}
+          MAVEN_GPG_KEY: ${{ matrix.part == 'java' && secrets.MAVEN_GPG_KEY || '' }}
+          CARGO_REGISTRY_TOKEN: ${{ matrix.part == 'rust' && secrets.CARGO_REGISTRY_TOKEN || '' }}
+          GH_TOKEN: ${{ matrix.part == 'go' && github.token || '' }}
           # Without a key, cosign signs with the identity of this workflow.
           COSIGN_KEY: ${{ secrets.COSIGN_PRIVATE_KEY && 'env://COSIGN_PRIVATE_KEY' || '' }}
           COSIGN_PRIVATE_KEY: ${{ secrets.COSIGN_PRIVATE_KEY }}
           COSIGN_PASSWORD: ${{ secrets.COSIGN_PASSWORD }}
       - name: Create the GitHub release
+        if: matrix.part == 'programs'
         run: >-
           gh release create "$GITHUB_REF_NAME" --verify-tag --notes-file target/release-files/notes.md
           target/release-files/* target/macos-files/*

@@ -18,7 +18,15 @@
       <url>https://www.apache.org/licenses/LICENSE-2.0.txt</url>
     </license>
   </licenses>
+  <developers>
+    <developer>
+      <name>The Pawl maintainers</name>
+      <url>https://github.com/pawl-dev</url>
+    </developer>
+  </developers>
   <scm>
+    <connection>scm:git:https://github.com/pawl-dev/pawl.git</connection>
+    <developerConnection>scm:git:ssh://git@github.com/pawl-dev/pawl.git</developerConnection>
     <url>https://github.com/pawl-dev/pawl</url>
   </scm>
 
