@@ -220,7 +220,7 @@ mod tests {
             (SCHEMA_REVISION, &*digest),
             (
                 1,
-                "9c89d3f6afcb18b0fbd46e9a778ede09c3659b35d2e5d415aea348e7e742441c"
+                "7e9662aa789873e4a7e93e1e2db6c59d8add3c28316f6d7d9bf2dcab91a58b8f"
             ),
             "the SQL has changed. If this revision is unreleased, just update the digest. Otherwise \
              follow docs/development/changing-a-format.md."

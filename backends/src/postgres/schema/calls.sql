@@ -118,7 +118,7 @@ DECLARE
   v_has_sharers boolean := false;
   v_has_waiters boolean := false;
   v_has_expired boolean;
-  v_ahead bigint := 0;
+  v_ahead bigint := 0::bigint;
 BEGIN
   IF v_lock.key <> p_key OR v_lock.scope <> p_scope THEN
     RETURN '{"error":"collision"}';

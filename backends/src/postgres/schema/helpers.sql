@@ -8,7 +8,7 @@
 -- It then fails, which rolls the call back. The check comes after the call, so that it also sees an
 -- upgrade that was committed in the meantime.
 CREATE OR REPLACE FUNCTION "pawl".check_revision(p_revision integer, p_response text) RETURNS text
-LANGUAGE plpgsql AS $$
+LANGUAGE plpgsql STABLE AS $$
 BEGIN
   IF p_revision NOT BETWEEN "pawl".min_revision() AND "pawl".revision() THEN
     RAISE EXCEPTION 'the schema "pawl" serves the revisions % to %, and the sidecar has %',
