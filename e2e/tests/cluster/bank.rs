@@ -1,7 +1,10 @@
 //! Tests of the demo chart. Under load, the bank loses money without a lock and keeps it with Pawl,
 //! even while it is being scaled.
 
-use std::thread;
+use std::{
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
+    thread,
+};
 
 use pawl_e2e::{
     chart::chart_dir,
@@ -190,13 +193,21 @@ pub(super) fn nothing_is_lost_with_any_backend(kube: &KubeCluster) {
     ];
     thread::scope(|scope| {
         for backend in backends {
-            scope.spawn(move || assert_no_money_lost(kube, backend));
+            scope.spawn(move || {
+                let namespace = &format!("bank-{backend}");
+                let check = || assert_no_money_lost(kube, namespace, backend);
+                if let Err(panic) = catch_unwind(AssertUnwindSafe(check)) {
+                    // The bank stays for the dump of the cluster's state, but its load would starve
+                    // the later tests.
+                    kube.run(&["delete", "deployment", "pawl-demo-load", "-n", namespace]);
+                    resume_unwind(panic);
+                }
+            });
         }
     });
 }
 
-fn assert_no_money_lost(kube: &KubeCluster, backend: &str) {
-    let namespace = &format!("bank-{backend}");
+fn assert_no_money_lost(kube: &KubeCluster, namespace: &str, backend: &str) {
     kube.create_namespace(namespace);
     let chart = chart_dir("pawl-demo");
     let values = format!("{},policy.backend={backend}", chart_values("sidecar", 2));
