@@ -55,11 +55,11 @@ async fn measure_role(settings: RunSettings, role: FleetRole) -> Result<Vec<Flee
     run.measure("Redis", redis.port(), redis_spec, writes)
         .await?;
 
-    let writes = async || write_transactions(&direct);
+    let writes = async || Ok(direct.count_writes());
     let spec = |port| postgres::spec(port, "Advisory");
     run.measure("Postgres", direct.port(), spec, writes).await?;
 
-    let writes = async || write_transactions(&pooled);
+    let writes = async || Ok(pooled.count_writes());
     let spec = |port| postgres::spec(port, "Row");
     run.measure("PgBouncer", pooler.port(), spec, writes)
         .await?;
@@ -74,11 +74,6 @@ async fn measure_role(settings: RunSettings, role: FleetRole) -> Result<Vec<Flee
         .await?;
 
     Ok(run.loads)
-}
-
-/// Returns the next transaction id. Only a transaction that writes or locks a row takes one.
-fn write_transactions(server: &PostgresServer) -> Result<u64, Error> {
-    postgres::query_count(server, "SELECT txid_snapshot_xmax(txid_current_snapshot())")
 }
 
 struct FleetRun {

@@ -189,11 +189,6 @@ pub(super) fn spec(port: u16, mode: &str) -> Value {
     policy_spec(json!({ "postgres": { "url": url(port), "mode": mode } }))
 }
 
-/// Runs a query that returns one number.
-pub(super) fn query_count(server: &PostgresServer, query: &str) -> Result<u64, Error> {
-    Ok(server.try_sql(query)?.concat().parse()?)
-}
-
 pub(super) fn url(port: u16) -> String {
     format!("postgres://postgres@127.0.0.1:{port}/postgres")
 }

@@ -48,10 +48,10 @@ pub(super) async fn measure(bench: &mut Bench) -> Result<(), Error> {
     let in_postgres = || {
         let mut entries = 0;
         for table in server.sql(&format!("SELECT oid::regclass FROM {PAWL_TABLES}")) {
-            entries += postgres::query_count(&server, &format!("SELECT count(*) FROM {table}"))?;
+            entries += server.select_number(&format!("SELECT count(*) FROM {table}"));
         }
         let size = format!("SELECT sum(pg_total_relation_size(oid)) FROM {PAWL_TABLES}");
-        let bytes = postgres::query_count(&server, &size)?;
+        let bytes = server.select_number(&size);
         Ok(StoredData { entries, bytes })
     };
 

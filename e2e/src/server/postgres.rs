@@ -135,6 +135,20 @@ impl PostgresServer {
         self.try_sql(sql).unwrap_or_else(|error| panic!("{error}"))
     }
 
+    /// Runs SQL whose last row is a number, and returns that number.
+    ///
+    /// # Panics
+    /// If the SQL fails, or returns something else.
+    pub fn select_number(&self, sql: &str) -> u64 {
+        let number = self.sql(sql).last().and_then(|row| row.parse().ok());
+        number.unwrap_or_else(|| panic!("`{sql}` returned no number"))
+    }
+
+    /// Returns a counter of the transactions that have written or locked a row.
+    pub fn count_writes(&self) -> u64 {
+        self.select_number("SELECT txid_snapshot_xmax(txid_current_snapshot())")
+    }
+
     /// Like [`Self::sql`], but returns the stderr of `psql` on failure.
     pub fn try_sql(&self, sql: &str) -> Result<Vec<String>, String> {
         let output = client_command("psql")

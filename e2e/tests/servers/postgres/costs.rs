@@ -20,7 +20,7 @@ use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
 use tokio_postgres::NoTls;
 
-use super::fixture::{select_number, start_sidecar, wait_for_waiters};
+use super::fixture::{start_sidecar, wait_for_waiters};
 
 /// Starts a server that does no work of its own, and lets a sidecar create the schema.
 async fn start_quiet_server() -> PostgresServer {
@@ -59,18 +59,13 @@ async fn take_turns(sidecars: &[SidecarProcess], turns: usize) -> Vec<i32> {
     grants.into_inner()
 }
 
-/// Returns a counter of the transactions that have written or locked a row.
-fn count_writes(server: &PostgresServer) -> u64 {
-    select_number(server, "SELECT txid_snapshot_xmax(txid_current_snapshot())")
-}
-
 /// Returns how many pages of Pawl's tables and indexes the statements read.
 fn count_pages(server: &PostgresServer, statements: &str) -> u64 {
     let sql = format!(
         "{statements}; SELECT sum(pg_stat_get_xact_blocks_fetched(oid)) FROM pg_class \
          WHERE relnamespace = 'pawl'::regnamespace"
     );
-    select_number(server, &sql)
+    server.select_number(&sql)
 }
 
 /// Returns the SQL expression that acquires a key or queues for it. Both arguments are expressions.
@@ -89,12 +84,12 @@ async fn a_hot_key_behind_a_pooler_moves_quickly_and_in_order() {
     let pooler = PgBouncer::start(&server, "transaction", 10);
     let sidecars = start_sidecars(&pooler.url(), PostgresMode::Row, PODS).await;
 
-    let writes_before = count_writes(&server);
+    let writes_before = server.count_writes();
     let stalls = StallMeter::start();
     let start = Instant::now();
     let grants = take_turns(&sidecars, TURNS).await;
     let took = start.elapsed();
-    let writes = count_writes(&server) - writes_before;
+    let writes = server.count_writes() - writes_before;
     println!("{} grants: {took:?}, {writes} writes", grants.len());
 
     // A pod that is slow to ask again loses its place, and the pods start and finish one by one.
@@ -214,13 +209,13 @@ async fn an_idle_standby_writes_rarely_and_stays_queued() {
 
     let stalls = StallMeter::start();
     let start = Instant::now();
-    let before = count_writes(&server);
+    let before = server.count_writes();
     // The entry must never lapse, and never last longer than 3 s.
     let watched = server.try_sql(
         "DO $$ BEGIN FOR n IN 1..600 LOOP PERFORM pg_sleep(0.05); ASSERT EXISTS (SELECT FROM pawl.waiters \
          WHERE keep_until BETWEEN clock_timestamp() AND clock_timestamp() + interval '3 s'); END LOOP; END $$",
     );
-    let writes = count_writes(&server) - before;
+    let writes = server.count_writes() - before;
     let took = start.elapsed();
 
     println!("{writes} writes in {took:?}");
@@ -292,7 +287,7 @@ async fn a_purge_does_not_read_the_keys_of_its_earlier_batches() {
     let batches = "DO $$ DECLARE v_cursor bigint := 0; BEGIN FOR n IN 1..50 LOOP \
                    v_cursor := pawl.purge(100, v_cursor)::json ->> 1; END LOOP; END $$; \
                    SELECT pg_stat_get_xact_tuples_returned('pawl.locks_purge_at'::regclass)";
-    let entries_read = select_number(&server, batches);
+    let entries_read = server.select_number(batches);
 
     // Without the cursor, this is about 150,000.
     assert!((5_000..50_000).contains(&entries_read), "{entries_read}");

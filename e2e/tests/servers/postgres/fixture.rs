@@ -91,16 +91,11 @@ pub(super) async fn start_sidecar(url: &str, mode: PostgresMode) -> SidecarProce
     sidecar
 }
 
-/// Runs SQL whose last row is a number, and returns that number.
-pub(super) fn select_number(server: &PostgresServer, sql: &str) -> u64 {
-    server.sql(sql).last().unwrap().parse().unwrap()
-}
-
 /// Waits until the server has exactly `count` queue entries.
 pub(super) async fn wait_for_waiters(server: &PostgresServer, count: u64) {
     let waiters = "SELECT count(*) FROM pawl.waiters WHERE keep_until > clock_timestamp()";
     wait_for(&format!("exactly {count} waiters"))
-        .until(async || select_number(server, waiters) == count)
+        .until(async || server.select_number(waiters) == count)
         .await;
 }
 

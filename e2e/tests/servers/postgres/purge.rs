@@ -16,7 +16,7 @@ use tokio::time::Instant;
 
 use super::fixture::{
     AGE_FREE_KEYS, TRY_LOCK, acquire_sql, config_at, open_backend, run_during_transaction,
-    select_number, spawn_backend_at,
+    spawn_backend_at,
 };
 
 const HOUR: Duration = Duration::from_hours(1);
@@ -120,7 +120,7 @@ async fn a_key_is_deleted_15_minutes_after_its_last_use() {
     assert!(shifted.purge_at(76).is_empty());
     let rows = "SELECT count(*) FROM (SELECT FROM pawl.waiters UNION ALL SELECT FROM pawl.sharers \
                 UNION ALL SELECT FROM pawl.abandoned) r";
-    assert_eq!(select_number(&shifted.server, rows), 0);
+    assert_eq!(shifted.server.select_number(rows), 0);
 }
 
 #[test]
@@ -262,7 +262,7 @@ async fn a_sidecar_deletes_keys_faster_than_it_can_create_them() {
     wait_for("all keys to be deleted")
         .within(creation)
         .every(creation / 20)
-        .until(async || select_number(&server, "SELECT count(*) FROM pawl.locks") == 0)
+        .until(async || server.select_number("SELECT count(*) FROM pawl.locks") == 0)
         .await;
     println!(
         "{KEYS} keys: created in {creation:?}, deleted in {:?}",
