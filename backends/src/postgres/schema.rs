@@ -95,12 +95,7 @@ pub(super) async fn ensure_installed(
     let install = async {
         // An error leaves this transaction open. That is harmless, because the caller then closes
         // the connection.
-        client
-        .batch_execute(&format!(
-            "BEGIN; SET LOCAL synchronous_commit = on; SET LOCAL pawl.was_used = {was_used}; \
-                 SELECT pg_catalog.pg_advisory_xact_lock(pg_catalog.hashtextextended('pawl schema {quoted}', 0))"
-        ))
-        .await?;
+        query(client, &begin_sql(schema, is_upgrade, was_used)).await?;
 
         query(client, &trust::set_shared_owner_sql(config)).await?;
 
@@ -158,6 +153,23 @@ pub(super) async fn ensure_installed(
         Some(&SqlState::LOCK_NOT_AVAILABLE) => PostgresError::SchemaLocked { schema },
         _ => PostgresError::Server(source),
     })
+}
+
+/// Returns the SQL that begins an installation, and waits for those of other sidecars.
+fn begin_sql(schema: &SchemaName, is_upgrade: bool, was_used: bool) -> String {
+    // A pooled session has no timeouts of its own. While it waits, it occupies a connection of the
+    // pool, which the sidecars of the earlier version need for their renewals.
+    let lock_timeout = if is_upgrade { "50ms" } else { "2s" };
+
+    format!(
+        "BEGIN; \
+         SET LOCAL lock_timeout = '{lock_timeout}'; \
+         SET LOCAL idle_in_transaction_session_timeout = '10s'; \
+         SET LOCAL synchronous_commit = on; \
+         SET LOCAL pawl.was_used = {was_used}; \
+         SELECT pg_catalog.pg_advisory_xact_lock(pg_catalog.hashtextextended('pawl schema {}', 0))",
+        schema.quoted()
+    )
 }
 
 /// Fails if the schema has a table that the SQL files do not create.

@@ -130,6 +130,22 @@ async fn an_upgrade_that_meets_a_lock_changes_nothing_and_is_retried() {
     sidecar.acquire_until_granted(&acquire_request("k")).await;
 }
 
+#[tokio::test]
+async fn an_upgrade_does_not_occupy_a_pool_while_another_one_hangs() {
+    let server = Arc::new(start_server_with(EARLIER, EARLIER));
+    let pooler = PgBouncer::start(&server, "transaction", 1);
+    let sidecar = open_backend(config_at(&pooler.url(), PostgresMode::Row));
+
+    let other_upgrade = schema_sql(&SchemaName::default()).replace("COMMIT;\n", "");
+    during_transaction(&server, &other_upgrade, async {
+        let error = sidecar.expect_error(&acquire_request("k")).await;
+        assert!(error.to_string().contains("will retry"), "{error}");
+    })
+    .await;
+
+    sidecar.acquire_until_granted(&acquire_request("k")).await;
+}
+
 /// A failover can lose an upgrade.
 #[tokio::test]
 async fn a_running_sidecar_repeats_an_upgrade_that_was_undone() {
