@@ -80,9 +80,9 @@ pub(super) enum PostgresError {
     UnknownTrigger { schema: String, trigger: String },
     /// The schema has an earlier revision, and the role does not own its objects.
     #[error(
-        "the schema \"{schema}\" needs an upgrade that this role may not make: have its owner run \
-         tables.sql, epochs.sql, helpers.sql, queue.sql, calls.sql and upkeep.sql of Pawl {}, and \
-         then the GRANTs, as in docs/backends/postgres.md",
+        "the schema \"{schema}\" needs an upgrade that this role may not make: have the owner of its \
+         functions, or a superuser, run tables.sql, epochs.sql, helpers.sql, queue.sql, calls.sql \
+         and upkeep.sql of Pawl {}, and then the GRANTs, as in docs/backends/postgres.md",
         env!("CARGO_PKG_VERSION")
     )]
     UpgradeDenied {
