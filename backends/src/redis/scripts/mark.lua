@@ -19,7 +19,7 @@ local function load_mark()
 
   local additions, mark_token, since, owner, occurrence, list =
     match(stored, '^pawl1%f[; ](%S*) (%d+) (%d+)\n([^\n]*)\n([^\n]*)\n([%x ]*)$')
-  if not mark_token then raise_format_error() end
+  if not mark_token or string.gsub(list, '%x+ %d+ ?', '') ~= '' then raise_format_error() end
 
   return {
     additions = additions, token = mark_token, since = since, owner = owner,

@@ -108,6 +108,20 @@ async fn an_unknown_format_is_refused_and_never_rewritten() {
     }
 }
 
+#[tokio::test]
+async fn an_unreadable_occurrence_does_not_count_as_missing() {
+    let server = start_server(&[]);
+    let sidecar = open_backend_at(server.url());
+
+    for occurrences in ["ab", "ab cd", "ab 4102444800000 cd"] {
+        let mark = format!("pawl1 7 7\nowner\nmonday\n{occurrences}");
+        let _: String = server.run(&["SET", &format!("{HEAD_KEY}:d"), &mark]);
+
+        let read = sidecar.backend.read_mark(&key(KEY), None).await;
+        assert_unsupported_format(&read.unwrap_err());
+    }
+}
+
 /// Once the head is deleted, the key may be granted to anyone, so the remaining entries must never
 /// count again.
 #[tokio::test]
