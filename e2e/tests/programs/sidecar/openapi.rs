@@ -73,7 +73,7 @@ fn schemathesis_finds_nothing() {
         String::from_utf8_lossy(&output.stderr)
     );
     assert!(
-        stdout.contains("Tested: 12"),
+        stdout.contains("Tested: 13"),
         "every operation must be tested: {stdout}"
     );
     assert_eq!(
