@@ -7,6 +7,7 @@ ignore: |
   # Generated, and input of the fuzz targets.
   *.golden.yaml
   /crds/lockpolicies.pawl.dev.yaml
+  /e2e/samples/*/crd.yaml
   /operator/src/inject/golden/
   /manifests/
   /fuzz/seeds/
