@@ -10,6 +10,7 @@ use tokio::{
 
 use super::{
     harness::{BackendServers, NemesisHarness, PolicyEdit, SimulatedPod},
+    overload::{flood, wait_for_turn},
     plan::{BackendSetup, Fault, NO_SIDECAR, RoundPlan, SIDECAR_COUNT},
     round::{LeakedLease, RoundContext, to_micros},
 };
@@ -34,6 +35,9 @@ impl NemesisHarness {
     /// Injects each fault of the plan in order, and records it in the history.
     pub(super) async fn inject_faults(&mut self, plan: &RoundPlan, context: &RoundContext) {
         for (index, &fault) in plan.faults.iter().enumerate() {
+            let turn = (fault == Fault::Overload)
+                .then(|| block_in_place(wait_for_turn).expect("the test program can be locked"));
+
             // Prefer the sidecar of a leaked lease: its holder relies on the reported expiry
             // throughout the fault.
             let leaked = self.wait_for_leaked_lease(context, |_| true).await;
@@ -52,6 +56,7 @@ impl NemesisHarness {
             } else if !self.try_inject_failover(fault, sidecar).await {
                 self.inject_fault(fault, sidecar).await;
             }
+            drop(turn);
 
             let affected_sidecar = fault.is_local().then_some(sidecar);
             let event = HistoryEvent::Fault {
@@ -134,7 +139,7 @@ impl NemesisHarness {
             Fault::WipeOneServer => block_in_place(|| self.servers.wipe(sidecar..=sidecar)),
             Fault::WipeAllServers => block_in_place(|| self.servers.wipe(0..=usize::MAX)),
             Fault::FlushAllServers => block_in_place(|| self.servers.flush()),
-            Fault::Overload => super::overload::flood(pod.sidecar.api, beyond_ttl).await,
+            Fault::Overload => flood(pod.sidecar.api, beyond_ttl).await,
             Fault::CrashServer | Fault::IsolateServer | Fault::RevokeLeases => {
                 self.servers.inject_member_fault(fault, beyond_ttl).await;
             }

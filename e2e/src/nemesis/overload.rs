@@ -4,10 +4,7 @@ use std::{env::current_exe, fs::File, io, net::SocketAddr, time::Duration};
 
 use futures::future::join_all;
 use hyper::{Method, StatusCode};
-use tokio::{
-    task::block_in_place,
-    time::{sleep, timeout},
-};
+use tokio::time::{sleep, timeout};
 
 use super::operation::PLAIN_POLICY;
 use crate::http::{GrantedLease, HttpConnection, HttpError};
@@ -19,8 +16,6 @@ const PAUSE: Duration = Duration::from_millis(500);
 
 /// Sends inspections, lists and runs of fresh keys to a sidecar for `duration`.
 pub(super) async fn flood(address: SocketAddr, duration: Duration) {
-    let _turn = block_in_place(wait_for_turn).expect("the test program can be locked");
-
     let callers = (0..CALLERS).map(async |caller| {
         loop {
             // Refusals are expected.
@@ -35,7 +30,7 @@ pub(super) async fn flood(address: SocketAddr, duration: Duration) {
 ///
 /// A flood costs a debug sidecar on etcd half a core, and with a fifth of one it loses leases of
 /// 2 s. Rounds that start together would flood together, and leave each other less than that.
-fn wait_for_turn() -> io::Result<File> {
+pub(super) fn wait_for_turn() -> io::Result<File> {
     let program = File::open(current_exe()?)?;
     program.lock()?;
     Ok(program)
