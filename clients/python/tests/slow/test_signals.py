@@ -32,11 +32,14 @@ def run_interrupted(step, action, ignored):
             raise SoftTimeLimit
 
     with contextlib.suppress(SoftTimeLimit):
+        # The finalizer of a socket from an earlier step would drop the exception without a trace.
+        gc.disable()
         sys.setprofile(profile)
         try:
             action()
         finally:
             sys.setprofile(None)
+            gc.enable()
         # Python itself ignores an exception in the callback of a weak reference or in a finalizer.
         assert not names or ignored, f"the exception at {names[0]} was swallowed"
     return names[0] if names else None
@@ -57,7 +60,7 @@ def use_once(locks, key):
 
 @pytest.mark.parametrize("use", [use_block, use_decorator, use_once])
 def test_no_exception_leaves_a_key_locked_without_a_warning(use, monkeypatch, caplog):
-    # An exception can leave a socket to the garbage collector, or strike while that runs.
+    # An exception can leave a socket to the garbage collector, or strike in a finalizer.
     ignored = []
     monkeypatch.setattr(sys, "unraisablehook", lambda error: ignored.append(error.exc_type))
     gaps = []
