@@ -13,7 +13,7 @@ use super::{pod::RawPod, refusal::PodRefusal};
 /// The sidecar's default resources, as JSON. There is no CPU limit, because a throttled sidecar
 /// renews late.
 pub const DEFAULT_RESOURCES: &str =
-    r#"{"requests":{"cpu":"50m","memory":"16Mi"},"limits":{"memory":"512Mi"}}"#;
+    r#"{"requests":{"cpu":"50m","memory":"16Mi"},"limits":{"memory":"640Mi"}}"#;
 
 /// The resources that are suggested for a sidecar in a pod of the QoS class `Guaranteed`. The CPU
 /// limit is high, because a throttled sidecar renews late.

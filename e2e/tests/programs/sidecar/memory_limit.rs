@@ -5,8 +5,8 @@ use std::{ops::Range, path::Path, time::Duration};
 use futures::future::join_all;
 use pawl_e2e::{
     cluster::cgroups::MemoryCgroup,
-    sidecar::SidecarProcess,
-    sidecar::requests::{metric, start_redis},
+    server::{etcd::EtcdServer, proxy::TcpProxy},
+    sidecar::{SidecarProcess, requests::metric},
 };
 use pawl_fixtures::sidecar::raw::{RawConnection, format_request};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -14,7 +14,7 @@ use serde_json::json;
 use tokio::time::sleep;
 
 /// The limit in `charts/pawl/values.yaml`.
-const MEMORY_LIMIT: u64 = 512 << 20;
+const MEMORY_LIMIT: u64 = 640 << 20;
 /// The default of `--max-waiters`.
 const MAX_WAITERS: usize = 10_000;
 /// The default of `--max-leases`.
@@ -75,17 +75,20 @@ async fn acquire_all(sidecar: &SidecarProcess, numbers: Range<usize>) {
 }
 
 /// All limits are reached at once, with long keys and as many streams as possible. Then the
-/// backend's connection is cut.
-#[tokio::test]
+/// backend's connection is cut. The backend is etcd, whose leases are larger than those on Redis
+/// and Postgres. Opening streams blocks this thread, so the proxy needs another.
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "fills a sidecar with 40,000 leases and 12,288 streams"]
 async fn callers_get_429_before_the_kernel_kills_the_sidecar() {
     let maximum = getrlimit(Resource::Nofile).maximum;
     let current = maximum;
     setrlimit(Resource::Nofile, Rlimit { current, maximum }).unwrap();
 
-    let redis = start_redis(&[]);
+    let etcd = EtcdServer::start();
+    let proxy = TcpProxy::start(etcd.port()).await;
+    let endpoint = format!("http://127.0.0.1:{}", proxy.port());
     let spec = json!({
-        "backend": { "redis": { "url": redis.url() } },
+        "backend": { "etcd": { "endpoints": [endpoint] } },
         // A debug build on a busy machine needs this long to renew all leases.
         "lease": { "ttl": "60s" },
         "acquire": { "maxWait": "10m" },
@@ -116,7 +119,7 @@ async fn callers_get_429_before_the_kernel_kills_the_sidecar() {
 
     let renewals = async || metric(&sidecar, "pawl_lease_renewals_total").await;
     let renewed_before = renewals().await;
-    redis.kill_clients();
+    proxy.close_connections();
     while renewals().await < renewed_before + MAX_LEASES as u64 {
         assert_eq!(metric(&sidecar, "pawl_leases_lost_total").await, 0);
         sleep(Duration::from_millis(500)).await;

@@ -46,7 +46,7 @@ spec:
       protocol: TCP
     resources:
       limits:
-        memory: 512Mi
+        memory: 640Mi
       requests:
         cpu: 50m
         memory: 16Mi
