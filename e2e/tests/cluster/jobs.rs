@@ -204,7 +204,8 @@ fn wait_for_run(
         &format!("{waiters} of {selector} wait"),
         TIMEOUT_SECS,
         || {
-            let mut waiting = pods_that_logged(kube, selector, "waiting at");
+            // A standby reports only once, and may not know its position by then.
+            let mut waiting = pods_that_logged(kube, selector, "waiting");
             waiting.remove(&runner);
             (waiting.len() == waiters).then_some(())
         },
