@@ -86,12 +86,10 @@ impl RedisClusterSet {
         self.replicas.push(replica);
         self.pair(index).wait_until_synced();
 
-        wait_until("all nodes know the new one", || {
-            let new_id = node_id(&self.primaries[index]);
-            self.primaries.iter().all(|node| {
-                let nodes: String = node.run(&["CLUSTER", "NODES"]);
-                nodes.contains(&new_id) && !nodes.contains("handshake")
-            })
+        let nodes = || self.primaries.iter().chain(&self.replicas);
+        let ids: Vec<String> = nodes().map(node_id).collect();
+        wait_until("all nodes know each other", || {
+            nodes().all(|node| ids.iter().all(|id| knows(node, id)))
         });
 
         for node in self.pair(index).0 {
@@ -138,6 +136,14 @@ impl RedisClusterSet {
 
 fn node_id(node: &RedisServer) -> String {
     node.run(&["CLUSTER", "MYID"])
+}
+
+/// Whether `node` has completed its handshake with the node `id`.
+fn knows(node: &RedisServer, id: &str) -> bool {
+    let nodes: String = node.run(&["CLUSTER", "NODES"]);
+    nodes
+        .lines()
+        .any(|line| line.starts_with(id) && !line.contains("handshake"))
 }
 
 /// The slots that a node serves.
