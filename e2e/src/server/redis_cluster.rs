@@ -83,7 +83,7 @@ impl RedisClusterSet {
         // `CLUSTER SLOTS` must list three ranges of four fields each: the first slot, the last
         // slot, the primary and the replica.
         wait_until("all nodes agree on the slots", || {
-            set.primaries.iter().chain(&set.replicas).all(|node| {
+            set.nodes().all(|node| {
                 node.run::<String>(&["CLUSTER", "INFO"])
                     .contains("cluster_state:ok")
                     && matches!(node.run(&["CLUSTER", "SLOTS"]), Value::Array(ranges)
@@ -103,10 +103,14 @@ impl RedisClusterSet {
         set
     }
 
+    fn nodes(&self) -> impl Iterator<Item = &RedisServer> {
+        self.primaries.iter().chain(&self.replicas)
+    }
+
     /// Sets `cluster-node-timeout` on every node, and persists it across restarts.
     fn set_node_timeout(&self, timeout: Duration) {
         let timeout = timeout.as_millis().to_string();
-        for node in self.primaries.iter().chain(&self.replicas) {
+        for node in self.nodes() {
             let _: String = node.run(&["CONFIG", "SET", "cluster-node-timeout", &timeout]);
             let _: String = node.run(&["CONFIG", "REWRITE"]);
         }
@@ -130,8 +134,7 @@ impl RedisClusterSet {
 
     /// The ports of all nodes.
     pub fn ports(&self) -> Vec<u16> {
-        let nodes = self.primaries.iter().chain(&self.replicas);
-        nodes.map(RedisServer::port).collect()
+        self.nodes().map(RedisServer::port).collect()
     }
 
     /// The two servers of the shard at `index`, regardless of their current roles.

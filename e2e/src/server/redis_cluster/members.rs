@@ -86,10 +86,10 @@ impl RedisClusterSet {
         self.replicas.push(replica);
         self.pair(index).wait_until_synced();
 
-        let nodes = || self.primaries.iter().chain(&self.replicas);
-        let ids: Vec<String> = nodes().map(node_id).collect();
+        let ids: Vec<String> = self.nodes().map(node_id).collect();
         wait_until("all nodes know each other", || {
-            nodes().all(|node| ids.iter().all(|id| knows(node, id)))
+            self.nodes()
+                .all(|node| ids.iter().all(|id| knows(node, id)))
         });
 
         for node in self.pair(index).0 {
@@ -121,7 +121,7 @@ impl RedisClusterSet {
         ];
         for server in &removed {
             let removed_id = node_id(server);
-            for node in self.primaries.iter().chain(&self.replicas) {
+            for node in self.nodes() {
                 let _: String = node.run(&["CLUSTER", "FORGET", &removed_id]);
             }
         }
