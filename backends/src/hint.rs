@@ -11,6 +11,9 @@
 //! * `<token>` is the token of the new hold.
 //! * The mode is `x` for exclusive, `s` for shared, or `-` if nobody is waiting.
 //! * The age is how long the waiter has been waiting.
+//!
+//! Other users of the server can send these messages too. A false `T` costs a call, and a false `W`
+//! ends the reuse of a hold. Only `G` can cause a grant (invariant: Mutual exclusion).
 
 use std::time::Duration;
 
@@ -20,8 +23,8 @@ use pawl_lock::{
     lease::LockMode,
 };
 
-/// Parses a hint. Returns `None` for an unrecognized message, because other programs may use the
-/// same channel. `decode_key` converts a key from the form in which the backend stores it.
+/// Parses the hints `T` and `W`. Returns `None` for any other message, because other programs may use
+/// the same channel. `decode_key` converts a key from the form in which the backend stores it.
 pub(super) fn parse(message: &[u8], decode_key: fn(&str) -> Option<Key>) -> Option<BackendEvent> {
     let message = std::str::from_utf8(message).ok()?;
     let (kind, rest) = message.split_once(' ')?;
@@ -30,34 +33,6 @@ pub(super) fn parse(message: &[u8], decode_key: fn(&str) -> Option<Key>) -> Opti
         "T" => Some(BackendEvent::MayBeFree {
             key: decode_key(rest)?,
         }),
-        "G" => {
-            let mut fields = rest.splitn(6, ' ');
-            let hold = HoldId::from_bits(u128::from_str_radix(fields.next()?, 16).ok()?);
-            let sequence = fields.next()?.parse().ok()?;
-            let token = BackendToken::try_new(fields.next()?.parse().ok()?).ok()?;
-            let remote_waiter = match fields.next()? {
-                "-" => {
-                    // Skip the age, which is meaningless without a waiter.
-                    fields.next()?;
-                    None
-                }
-                mode => Some(parse_waiter(mode, fields.next()?)?),
-            };
-
-            Some(BackendEvent::Granted {
-                key: decode_key(fields.next()?)?,
-                hold,
-                sequence,
-                granted: HoldGrant {
-                    token,
-                    previous: None,
-                    // A hint names no session.
-                    session: 0,
-                    valid_for: None,
-                    remote_waiter,
-                },
-            })
-        }
         "W" => {
             let (mode, rest) = rest.split_once(' ')?;
             let (age, key) = rest.split_once(' ')?;
@@ -68,6 +43,41 @@ pub(super) fn parse(message: &[u8], decode_key: fn(&str) -> Option<Key>) -> Opti
         }
         _ => None,
     }
+}
+
+/// Parses the hint `G`, or returns `None` for any other message.
+///
+/// Only a backend that hands keys over may call this, and only if strangers cannot learn the ids of
+/// its queue entries: the id is all that authenticates the message.
+pub(super) fn parse_handover(message: &[u8]) -> Option<BackendEvent> {
+    let message = std::str::from_utf8(message).ok()?;
+    let mut fields = message.strip_prefix("G ")?.splitn(6, ' ');
+
+    let hold = HoldId::from_bits(u128::from_str_radix(fields.next()?, 16).ok()?);
+    let sequence = fields.next()?.parse().ok()?;
+    let token = BackendToken::try_new(fields.next()?.parse().ok()?).ok()?;
+    let remote_waiter = match fields.next()? {
+        "-" => {
+            // Skip the age, which is meaningless without a waiter.
+            fields.next()?;
+            None
+        }
+        mode => Some(parse_waiter(mode, fields.next()?)?),
+    };
+
+    Some(BackendEvent::Granted {
+        key: decode_plain_key(fields.next()?)?,
+        hold,
+        sequence,
+        granted: HoldGrant {
+            token,
+            previous: None,
+            // A hint names no session.
+            session: 0,
+            valid_for: None,
+            remote_waiter,
+        },
+    })
 }
 
 fn parse_waiter(mode: &str, age: &str) -> Option<RemoteWaiter> {
@@ -92,7 +102,7 @@ mod tests {
     use super::*;
 
     fn parse(message: &[u8]) -> Option<BackendEvent> {
-        super::parse(message, decode_plain_key)
+        super::parse(message, decode_plain_key).or_else(|| parse_handover(message))
     }
 
     #[test]

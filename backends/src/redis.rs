@@ -177,7 +177,9 @@ impl RedisBackend {
             notify: Arc::new(move |notification| match notification {
                 SubscriptionEvent::Resubscribed => events.send(BackendEvent::Resync),
                 SubscriptionEvent::Message(message) => {
-                    match hint::parse(message, hint::decode_plain_key) {
+                    let event = hint::parse_handover(message)
+                        .or_else(|| hint::parse(message, hint::decode_plain_key));
+                    match event {
                         // A handover has not been confirmed by the replicas, so treat it as a plain
                         // hint. The next acquire reads the grant and waits for them.
                         Some(BackendEvent::Granted { key, .. }) if must_confirm => {

@@ -6,6 +6,7 @@ mod costs;
 mod failovers;
 mod fixture;
 mod heartbeats;
+mod hints;
 mod holds;
 mod limits;
 mod listening;

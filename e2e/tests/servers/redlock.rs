@@ -23,6 +23,7 @@ use tokio::time::{Instant, sleep};
 use self::fixture::{
     NODE_TIMEOUT, SHORT_MAX_TTL, attempt, has_hold, open_backend_at, scope, set_token,
 };
+use crate::scenarios::forged_hints::assert_no_handover_before_wakeup;
 
 mod clocks;
 mod conformance;
@@ -245,6 +246,25 @@ async fn a_cold_cycle_takes_two_commands_per_node() {
 
 mod essential {
     use super::*;
+
+    #[tokio::test]
+    async fn a_message_from_one_node_grants_nothing() {
+        let nodes = RedisNodes::start(3);
+        let mut waiter = open_backend_at(nodes.urls(), SHORT_MAX_TTL).await;
+        waiter.start_background_task();
+        let channel = wait_for("the backend to subscribe")
+            .until_ok(async || {
+                let mut channels: Vec<String> = nodes[0].run(&["PUBSUB", "CHANNELS"]);
+                channels.pop().ok_or("no channel")
+            })
+            .await;
+
+        let handover = format!("G {} 0 77 - 0 key/a", attempt(LONG_TTL).hold);
+        for hint in [&handover, "T key/a"] {
+            let _: u32 = nodes[0].run(&["PUBLISH", &channel, hint]);
+        }
+        assert_no_handover_before_wakeup(&waiter).await;
+    }
 
     /// Sidecar `a` holds the key on nodes 0, 1 and 2, and node 2 restarts without its data. Sidecar
     /// `b` reaches only nodes 2, 3 and 4, and is refused until node 2 has been up for `maxTtl`. By
