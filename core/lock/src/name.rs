@@ -2,6 +2,8 @@
 
 use std::{fmt, str::FromStr, sync::Arc};
 
+use siphasher::sip::SipHasher24;
+
 pub mod percent;
 
 /// The name of a lock within a policy.
@@ -332,24 +334,33 @@ impl fmt::Debug for HoldId {
     }
 }
 
-/// Generates the [`HoldId`]s of one slot. Each id consists of 64 random bits that identify the
-/// process, the slot's 32-bit number, and a 32-bit attempt counter.
-#[derive(Clone, Debug)]
+/// Generates the [`HoldId`]s of one slot.
+///
+/// The upper 64 bits of an id identify the process. The lower ones are the slot's 32-bit number and
+/// a 32-bit attempt counter, encrypted with a secret. So they are unique, and somebody who overhears
+/// a handover cannot predict the id with which to forge another (invariant: Mutual exclusion).
+#[derive(Clone)]
 pub struct HoldIdGenerator {
     process: u64,
+    secret: [u8; 16],
     slot: u32,
     attempts: u32,
 }
 
 impl HoldIdGenerator {
+    /// Four rounds are secure only for about 2^16 ids (Patarin, "Security of Random Feistel Schemes
+    /// with 5 or More Rounds", CRYPTO 2004).
+    const FEISTEL_ROUNDS: u64 = 8;
+
     /// Creates the generator for one slot.
     ///
-    /// `process` must be drawn from the system's random source when the process starts. `slot` must
-    /// be unique within the process, even for a slot that replaces an earlier one with the same
-    /// key.
-    pub const fn new(process: u64, slot: u32) -> Self {
+    /// `process` and `secret` must be drawn from the system's random source when the process starts.
+    /// `slot` must be unique within the process, even for a slot that replaces an earlier one with
+    /// the same key.
+    pub const fn new(process: u64, secret: [u8; 16], slot: u32) -> Self {
         Self {
             process,
+            secret,
             slot,
             attempts: 0,
         }
@@ -358,11 +369,34 @@ impl HoldIdGenerator {
     /// Returns a new id.
     pub fn next_id(&mut self) -> HoldId {
         self.attempts = self.attempts.wrapping_add(1);
-        HoldId(
-            u128::from(self.process) << 64
-                | u128::from(self.slot) << 32
-                | u128::from(self.attempts),
-        )
+        let encrypted = self.encrypt(self.slot, self.attempts);
+        HoldId(u128::from(self.process) << 64 | u128::from(encrypted))
+    }
+
+    /// Permutes 64 bits with a Feistel network, whose round function is SipHash.
+    fn encrypt(&self, left: u32, right: u32) -> u64 {
+        let hasher = SipHasher24::new_with_key(&self.secret);
+        let mut left = u64::from(left);
+        let mut right = u64::from(right);
+
+        for round in 0..Self::FEISTEL_ROUNDS {
+            let input = round << 32 | right;
+            left ^= hasher.hash(&input.to_le_bytes()) >> 32;
+            std::mem::swap(&mut left, &mut right);
+        }
+
+        left << 32 | right
+    }
+}
+
+/// Leaves out the secret.
+impl fmt::Debug for HoldIdGenerator {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("HoldIdGenerator")
+            .field("process", &self.process)
+            .field("slot", &self.slot)
+            .field("attempts", &self.attempts)
+            .finish_non_exhaustive()
     }
 }
 
@@ -442,16 +476,29 @@ mod tests {
 
     #[test]
     fn hold_ids_are_unique_and_can_be_parsed() {
-        let mut ids = HoldIdGenerator::new(0xfeed, 3);
+        let mut ids = HoldIdGenerator::new(0xfeed, [0; 16], 3);
         let one = ids.next_id();
         let two = ids.next_id();
 
         assert_ne!(one, two);
-        assert_ne!(one, HoldIdGenerator::new(0xfeed, 4).next_id());
-        assert_ne!(one, HoldIdGenerator::new(0xbeef, 3).next_id());
+        assert_ne!(one, HoldIdGenerator::new(0xfeed, [0; 16], 4).next_id());
+        assert_ne!(one, HoldIdGenerator::new(0xbeef, [0; 16], 3).next_id());
 
         assert_eq!(HoldId::parse(&one.to_string()), Some(one));
         assert_eq!(HoldId::parse("12"), None);
         assert_eq!(HoldId::parse(&"g".repeat(32)), None);
+    }
+
+    #[test]
+    fn each_of_the_lower_bits_of_an_id_depends_on_the_secret() {
+        let mut differing_bits = 0;
+        let mut ours = HoldIdGenerator::new(0xfeed, [1; 16], 3);
+        let mut guessed = HoldIdGenerator::new(0xfeed, [2; 16], 3);
+        for _ in 0..32 {
+            differing_bits |= ours.next_id().bits() ^ guessed.next_id().bits();
+        }
+
+        assert_eq!(differing_bits, u128::from(u64::MAX));
+        assert_eq!(ours.next_id().process(), 0xfeed);
     }
 }

@@ -176,7 +176,7 @@ mod view;
 ///     call_timeout: Duration::from_secs(2),
 /// };
 /// let key = Key::try_new("account/42")?;
-/// let mut slot = Slot::new(key, Arc::new(config), HoldIdGenerator::new(0xfeed, 1));
+/// let mut slot = Slot::new(key, Arc::new(config), HoldIdGenerator::new(0xfeed, [0; 16], 1));
 /// let mut actions = Vec::new();
 ///
 /// // A caller requests a lease.

@@ -46,7 +46,7 @@ impl CaseContext {
         Self {
             server,
             scope: Scope::for_policy(&namespace, &policy),
-            hold_ids: Mutex::new(HoldIdGenerator::new(unique, 0)),
+            hold_ids: Mutex::new(HoldIdGenerator::new(unique, [0; 16], 0)),
             next_key: AtomicU32::new(0),
         }
     }

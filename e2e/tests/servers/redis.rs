@@ -10,6 +10,7 @@ mod errors;
 mod fixture;
 mod floors;
 mod formats;
+mod hints;
 pub(crate) mod maintenance;
 mod marks;
 mod memory;

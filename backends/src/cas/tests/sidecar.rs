@@ -124,7 +124,7 @@ impl SimulatedSidecar {
             let slot = Slot::new(
                 key.clone(),
                 Arc::new(config.clone()),
-                HoldIdGenerator::new(id, number),
+                HoldIdGenerator::new(id, [0; 16], number),
             );
             let backend = Arc::clone(&backend);
             tasks.spawn(drive_slot(slot, backend, Arc::clone(&usage), messages));

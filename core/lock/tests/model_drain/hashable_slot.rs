@@ -46,7 +46,7 @@ impl HashableSlot {
         };
 
         let key = Key::try_new("k").unwrap();
-        let slot = Slot::new(key, Arc::new(config), HoldIdGenerator::new(1, 1));
+        let slot = Slot::new(key, Arc::new(config), HoldIdGenerator::new(1, [0; 16], 1));
         let debug_output = format!("{slot:?}");
         Self {
             inner: slot,

@@ -38,7 +38,7 @@ impl SlotHarness {
             slot: Slot::new(
                 Key::try_new("k").unwrap(),
                 Arc::new(config),
-                HoldIdGenerator::new(1, 1),
+                HoldIdGenerator::new(1, [0; 16], 1),
             ),
             now: Instant::from_nanos(1_000_000_000),
             actions: Vec::new(),

@@ -174,7 +174,7 @@ impl World {
             slot: Slot::new(
                 Key::try_new("key").expect("the key is valid"),
                 Arc::clone(&config),
-                HoldIdGenerator::new(index as u64 + 1, 1),
+                HoldIdGenerator::new(index as u64 + 1, [0; 16], 1),
             ),
             suspended_until: Instant::default(),
             backlog: Vec::new(),

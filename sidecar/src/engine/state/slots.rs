@@ -75,6 +75,8 @@ pub(crate) struct SlotTable {
     emptied_policies: Vec<PolicyName>,
     /// A random id, so that two processes never generate the same hold id.
     process_id: u64,
+    /// Makes the hold ids unpredictable.
+    id_secret: [u8; 16],
     /// The number of the most recent [`HoldIdGenerator`]. Each slot gets its own.
     last_generator_id: u32,
     max_slots: usize,
@@ -113,6 +115,7 @@ impl SlotTable {
             needs_cleanup: Vec::new(),
             emptied_policies: Vec::new(),
             process_id: rand::random(),
+            id_secret: rand::random(),
             last_generator_id: 0,
             max_slots,
             wakeups,
@@ -181,7 +184,8 @@ impl SlotTable {
 
     fn create(&mut self, backend: &Rc<PolicyBackend>, key: Key) -> SlotId {
         self.last_generator_id = self.last_generator_id.wrapping_add(1);
-        let hold_ids = HoldIdGenerator::new(self.process_id, self.last_generator_id);
+        let hold_ids =
+            HoldIdGenerator::new(self.process_id, self.id_secret, self.last_generator_id);
 
         let id = self.entries.insert(SlotEntry {
             slot: Slot::new(key.clone(), backend.slot_config(), hold_ids),
