@@ -225,6 +225,7 @@ mod view;
 /// # Ok::<(), Box<dyn std::error::Error>>(())
 /// ```
 #[derive(Clone, Debug)]
+#[expect(clippy::struct_excessive_bools, reason = "the flags are independent")]
 pub struct Slot {
     key: Key,
     config: Arc<SlotConfig>,
@@ -241,6 +242,9 @@ pub struct Slot {
     /// Whether the backend has hinted that the key may be free. If so, the next acquire is sent
     /// without waiting for the poll interval.
     may_be_free: bool,
+    /// Whether a handover may have published the id of the current attempt, although the slot has
+    /// not used that handover. A stranger could then forge the next one.
+    may_id_be_public: bool,
     /// The leases for which the hold is kept. While one is reserved, the hold serves only
     /// compatible leases, and until its lock delay has passed it serves none.
     ended_leases: Vec<EndedLease>,
@@ -296,6 +300,7 @@ impl Slot {
             call_in_flight: None,
             remote_waiter: None,
             may_be_free: false,
+            may_id_be_public: false,
             ended_leases: Vec::new(),
             pending_renewals: Vec::new(),
             try_lock_grace: Duration::ZERO,
@@ -370,6 +375,7 @@ impl Slot {
             SlotEvent::SessionLost { session } => self.on_session_lost(now, session, actions),
             SlotEvent::Reconnected => {
                 self.may_be_free = true;
+                self.may_id_be_public = true;
                 if let SlotPhase::Holding(hold) = &mut self.phase {
                     hold.mark_unconfirmed(now);
                 }

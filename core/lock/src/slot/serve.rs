@@ -101,8 +101,8 @@ impl Slot {
     ///
     /// `sequence` identifies the last request that the backend had processed. The hold lasts at
     /// least one ttl from the start of that request, so the slot can use it without another call.
-    /// If the slot has sent a later request, or little time remains, the notification counts only
-    /// as a hint, and another acquire fetches the hold.
+    /// If the slot has sent a later request, little time remains, or a stranger may know the id, the
+    /// notification counts only as a hint, and another acquire fetches the hold.
     pub(super) fn on_handover(
         &mut self,
         now: Instant,
@@ -124,6 +124,10 @@ impl Slot {
         }
 
         self.may_be_free = true;
+        if std::mem::replace(&mut self.may_id_be_public, true) {
+            return;
+        }
+
         let is_waiting =
             matches!(self.phase, SlotPhase::Waiting { .. }) && self.call_in_flight.is_none();
         if !is_waiting || attempt.sequence != sequence || attempt.has_unanswered_acquire {

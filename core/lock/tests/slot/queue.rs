@@ -284,6 +284,31 @@ fn handover_grants_a_lease_without_a_backend_call() {
     );
 }
 
+/// A sidecar that was frozen or disconnected has missed a handover, whose hold has then expired.
+/// Its attempt queues again, with an id that others may have overheard.
+#[test]
+fn an_id_that_may_have_been_published_authenticates_no_handover() {
+    for was_frozen in [true, false] {
+        let (mut harness, request) = queued_waiter();
+        harness.advance_ms(11_000).handle(if was_frozen {
+            handover_event(request.hold, 0)
+        } else {
+            SlotEvent::Reconnected
+        });
+        let (call_id, _) = harness.take_call();
+        harness.respond(
+            call_id,
+            CallResponse::Acquire(Ok(AcquireResponse::Busy(BusyInfo::default()))),
+        );
+
+        harness.handle(handover_event(request.hold, 1));
+        assert!(matches!(
+            harness.take_backend_call(),
+            BackendCall::Acquire(_)
+        ));
+    }
+}
+
 #[test]
 fn stale_handover_is_confirmed_by_another_acquire() {
     // The handover refers to an earlier request than the one in flight, so the hold that it created
