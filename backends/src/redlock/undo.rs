@@ -6,11 +6,11 @@
 use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use futures::{
-    future::{join, join_all},
+    future::join_all,
     stream::{FuturesUnordered, StreamExt as _},
 };
 use pawl_lock::backend::{AcquireRequest, AcquireResponse};
-use tokio::{sync::oneshot, time::timeout};
+use tokio::time::timeout;
 
 use super::{
     attempt::NodeVote,
@@ -46,8 +46,9 @@ impl UndoGuard {
         }
     }
 
-    /// Undoes the node's grant, and returns whether the node confirmed that. Cancel safe.
-    async fn undo(mut self) -> bool {
+    /// Undoes the node's grant, and returns whether the node confirmed that `within` this time.
+    /// Cancel safe.
+    async fn undo(mut self, within: Duration) -> bool {
         let undo = async {
             let connection = self.nodes.node(self.index).connection().await?;
             self.stage = UndoStage::Sent;
@@ -55,7 +56,7 @@ impl UndoGuard {
             scripts.undo_grant(&connection, &self.request).await
         };
 
-        let is_undone = matches!(timeout(BACKGROUND_TIMEOUT, undo).await, Ok(Ok(())));
+        let is_undone = matches!(timeout(within, undo).await, Ok(Ok(())));
         if is_undone {
             self.settle();
         }
@@ -94,25 +95,17 @@ pub(super) async fn undo_grants<F>(
 where
     F: Future<Output = (usize, NodeVote)> + Send + 'static,
 {
-    if granting_nodes.is_empty() && remaining.pending_count() == 0 {
-        return true;
+    let guard = |node| UndoGuard::new(nodes, node, request);
+    if remaining.pending_count() > 0 {
+        let pending = pending_nodes.into_iter().map(|node| (node, guard(node)));
+        nodes.spawn_background(undo_late_grants(remaining, pending.collect()));
     }
 
-    let guard = |node| UndoGuard::new(nodes, node, request);
-    let granted: Vec<_> = granting_nodes.into_iter().map(guard).collect();
-    let pending = pending_nodes.into_iter().map(|node| (node, guard(node)));
-    let undo_late = undo_late_grants(remaining, pending.collect());
-
-    let (result_tx, result_rx) = oneshot::channel();
-    let undo_granted = async move {
-        let results = join_all(granted.into_iter().map(UndoGuard::undo)).await;
-        let _ = result_tx.send(results.into_iter().all(|is_undone| is_undone));
-    };
-
-    nodes.spawn_background(async move {
-        join(undo_granted, undo_late).await;
-    });
-    matches!(timeout(node_timeout, result_rx).await, Ok(Ok(true)))
+    // These undos are not left to a background task, because the calls to one silent node can use up
+    // all of those.
+    let granted = granting_nodes.into_iter().map(guard);
+    let results = join_all(granted.map(|guard| guard.undo(node_timeout))).await;
+    results.into_iter().all(|is_undone| is_undone)
 }
 
 /// Waits for the remaining votes, and undoes those that are grants.
@@ -128,7 +121,9 @@ where
             response = remaining.next(), if !guards.is_empty() => match response {
                 None => guards.clear(),
                 Some((node, response)) => match (guards.remove(&node), response.vote) {
-                    (Some(guard), Ok(AcquireResponse::Granted(_))) => undos.push(guard.undo()),
+                    (Some(guard), Ok(AcquireResponse::Granted(_))) => {
+                        undos.push(guard.undo(BACKGROUND_TIMEOUT));
+                    }
                     (Some(guard), _) => guard.settle(),
                     (None, _) => {}
                 },

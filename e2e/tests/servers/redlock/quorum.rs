@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use pawl_backends::{redis::connection::TlsSource, redlock::RedlockConfig};
 use pawl_e2e::{
-    harness::{AcquireRequestExt as _, BackendHandle, assert_extended, wait_for},
+    harness::{AcquireRequestExt as _, BackendHandle, LONG_TTL, assert_extended, wait_for},
     server::{
         certs::CertificateAuthority,
         proxy::{ProxyFault, TcpProxy},
@@ -14,10 +14,15 @@ use pawl_e2e::{
         redlock::RedisNodes,
     },
 };
-use pawl_lock::{Deadline, backend::ErrorCategory};
+use pawl_lock::{
+    Deadline,
+    backend::{BusyReason, ErrorCategory},
+};
 use tokio::time::{Instant, sleep};
 
-use super::fixture::{NODE_TIMEOUT, SHORT_MAX_TTL, attempt, open_backend, open_backend_at};
+use super::fixture::{
+    HEAD_KEY, NODE_TIMEOUT, SHORT_MAX_TTL, attempt, has_hold, open_backend, open_backend_at,
+};
 
 /// Returns why the check reports that nothing is granted, if it does.
 async fn fatal_reason(sidecar: &BackendHandle) -> Option<&'static str> {
@@ -91,6 +96,33 @@ async fn a_hold_survives_silent_connections() {
         "renewed after {:?}",
         start.elapsed()
     );
+}
+
+/// The calls that still wait for the silent node use up all background tasks.
+#[tokio::test]
+async fn a_held_key_is_busy_however_many_calls_wait_for_a_silent_node() {
+    let nodes = RedisNodes::start(3);
+    let holder = open_backend_at(nodes.urls(), SHORT_MAX_TTL).await;
+    let pod = open_backend_at(nodes.urls(), SHORT_MAX_TTL).await;
+    holder.expect_granted(&attempt(LONG_TTL)).await;
+    let own = attempt(LONG_TTL).with_key("own");
+    let token = pod.expect_granted(&own).await.token;
+    wait_for("all nodes to have the hold")
+        .until(async || nodes.iter().all(has_hold))
+        .await;
+
+    nodes[2].pause();
+    let renew_400_times = async || join_all((0..400).map(|_| pod.renew(&own, token))).await;
+    renew_400_times().await;
+    let busy = pod.expect_busy(&attempt(LONG_TTL)).await;
+    assert_eq!(busy.reason, BusyReason::Held);
+
+    // A node that lacks the hold grants the attempt, and that grant is undone.
+    let _: u32 = nodes[1].run(&["DEL", HEAD_KEY]);
+    renew_400_times().await;
+    pod.expect_busy(&attempt(LONG_TTL)).await;
+    assert!(!has_hold(&nodes[1]));
+    nodes[2].resume();
 }
 
 #[tokio::test]
