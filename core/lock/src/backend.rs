@@ -80,10 +80,10 @@ pub trait Backend: Send + Sync + 'static {
     /// sidecar may not know about.
     ///
     /// [`AbandonResponse::Settled`] also guarantees that *no earlier call with this id can take
-    /// effect later*. A backend can ensure this with a tombstone, through the ordering of one
-    /// connection, or by ending a session. A backend that cannot ensure it returns
-    /// [`AbandonResponse::Unsettled`], and the caller retries until any late effect must have
-    /// expired.
+    /// effect later*, unless the server loses data. A backend can ensure this with a tombstone,
+    /// through the ordering of one connection, or by ending a session. A backend that cannot ensure
+    /// it returns [`AbandonResponse::Unsettled`], and the caller retries until any late effect must
+    /// have expired.
     async fn abandon(&self, request: &AbandonRequest) -> Result<AbandonResponse, BackendError>;
 
     /// Returns the holders of a key, the number of its waiters, and whatever else would keep it
