@@ -56,6 +56,17 @@ impl<Req: Send + 'static, Resp: Send + 'static> Batcher<Req, Resp> {
         }
     }
 
+    /// Creates a batcher like `other`, which must be [serial](Self::serial). Only one of the two has a
+    /// call in flight at a time.
+    pub(super) fn taking_turns_with<OtherReq, OtherResp>(
+        other: &Batcher<OtherReq, OtherResp>,
+    ) -> Self {
+        Self {
+            call_permits: other.call_permits.clone(),
+            ..Self::new(other.max_batch_size)
+        }
+    }
+
     /// Adds a request to the next batch and waits for its response.
     ///
     /// A batch is sent with the `send` function of its first request, which must return one

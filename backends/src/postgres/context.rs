@@ -11,6 +11,7 @@ use std::{
 
 use parking_lot::Mutex;
 use pawl_lock::{BackendError, HoldId, Instant, Ttl};
+use tokio::sync::watch;
 
 use super::{
     config::PostgresConfig, errors::PostgresError, history::ClusterHistory, own_holds::OwnHolds,
@@ -39,6 +40,9 @@ pub(super) struct BackendContext {
     /// The number of sessions opened so far, from which session ids are assigned.
     pub(super) session_count: AtomicU64,
     pub(super) own_holds: OwnHolds,
+    /// Whether renewals could queue behind durable commits on the main connection. Once set, this
+    /// stays set until the backend is disconnected.
+    pub(super) needs_renewal_connection: watch::Sender<bool>,
     /// The attempts whose acquire was sent twice, each with the instant until which the delayed
     /// copy may still be granted.
     ///
@@ -58,6 +62,7 @@ impl BackendContext {
             schema_created_us: Mutex::default(),
             session_count: AtomicU64::new(0),
             own_holds: OwnHolds::default(),
+            needs_renewal_connection: watch::Sender::new(false),
             duplicate_acquires: Mutex::default(),
             config,
         };

@@ -30,7 +30,7 @@ const MAX_BATCH_SIZE: usize = 64;
 /// locked row, and meanwhile blocks the connection.
 const MAX_LONE_ACQUIRES: usize = 2;
 
-/// Acquires and releases holds over one connection.
+/// Acquires and releases holds over the main connection.
 pub(super) struct HoldClient {
     pub(super) manager: SessionManager,
     acquires: Batcher<TimedAcquire, BatchResult<AcquireResponse>>,
@@ -55,7 +55,9 @@ impl HoldClient {
         &self,
         request: &AcquireRequest,
     ) -> Result<AcquireResponse, BackendError> {
-        let PostgresDialer { context, listener } = self.manager.dialer();
+        let PostgresDialer {
+            context, listener, ..
+        } = self.manager.dialer();
         self.manager.record_ttl(request.ttl.as_duration());
         let attempt = TimedAcquire::new(request, context.now());
 
@@ -118,7 +120,9 @@ impl HoldClient {
         &self,
         request: &ReleaseRequest,
     ) -> Result<ReleaseResponse, BackendError> {
-        let PostgresDialer { context, listener } = self.manager.dialer();
+        let PostgresDialer {
+            context, listener, ..
+        } = self.manager.dialer();
         let _listening = request.next.as_ref().map(|next| listener.activate(next));
 
         // Try a release with a tombstone first, then a batch, and then an individual call. `result`

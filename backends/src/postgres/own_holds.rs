@@ -69,8 +69,15 @@ impl OwnHolds {
         self.changed.notify_one();
     }
 
-    /// Extends the hold after a beat of `heartbeat`, if it is attached to that heartbeat and its
-    /// owner is unchanged. Returns whether it was extended, in which case its row needs no update.
+    /// Returns whether a beat of `heartbeat` would renew the hold.
+    pub(super) fn is_attached(&self, heartbeat: HeartbeatRowId, request: &RenewRequest) -> bool {
+        let holds = self.table.lock();
+        let hold = holds.by_id.get(&request.hold);
+        hold.is_some_and(|hold| hold.is_attached(heartbeat, &request.owner))
+    }
+
+    /// Extends the hold after a beat of `heartbeat`, if it is attached to that heartbeat. Returns
+    /// whether it was extended, in which case its row needs no update.
     pub(super) fn try_extend_by_heartbeat(
         &self,
         heartbeat: HeartbeatRowId,
@@ -78,16 +85,11 @@ impl OwnHolds {
         now: Instant,
     ) -> bool {
         let mut holds = self.table.lock();
-        let is_attached = |hold: &&mut TrackedHold| {
-            matches!(
-                &hold.confirmed_heartbeat,
-                Some((id, owner)) if *id == heartbeat && *owner == request.owner
-            )
-        };
+        let hold = holds.by_id.get_mut(&request.hold);
+        let attached = hold.filter(|hold| hold.is_attached(heartbeat, &request.owner));
 
-        let hold = holds.by_id.get_mut(&request.hold).filter(is_attached);
         let ttl = request.ttl.as_duration();
-        hold.map(|hold| hold.extend(ttl, now)).is_some()
+        attached.map(|hold| hold.extend(ttl, now)).is_some()
     }
 
     /// Records that a renewal is about to be sent. Returns the heartbeat that the hold was last
@@ -211,6 +213,14 @@ impl HoldTable {
 }
 
 impl TrackedHold {
+    /// Returns whether the hold's row is known to have this heartbeat and this owner.
+    fn is_attached(&self, heartbeat: HeartbeatRowId, owner: &Owner) -> bool {
+        matches!(
+            &self.confirmed_heartbeat,
+            Some((id, confirmed_owner)) if *id == heartbeat && confirmed_owner == owner
+        )
+    }
+
     fn extend(&mut self, ttl: Duration, now: Instant) {
         self.expires_at = self.expires_at.max(now.saturating_add(ttl));
     }

@@ -2,8 +2,11 @@
 //!
 //! The first renewal of an exclusive hold updates its row, and attaches it to this sidecar's
 //! *heartbeat* for that ttl. From then on, one write of the heartbeat's row, a *beat*, extends all
-//! attached holds. Only one beat is in flight at a time, and the renewals that arrive meanwhile
-//! share the next one. So a slow server gets fewer beats, instead of a growing queue of them.
+//! attached holds.
+//!
+//! Beats and the renewals of rows take turns, and the renewals that arrive meanwhile share the next
+//! call of their kind. So a slow server gets fewer calls instead of a growing queue of them, and a
+//! renewal usually waits for at most two commits before its own.
 //!
 //! A heartbeat that could not be extended never beats again. A new one replaces it, and each hold
 //! that has not expired moves to the new one at its next renewal. So neither a locked heartbeat row
@@ -49,30 +52,49 @@ type BeatResponse = Arc<(HeartbeatRowId, Option<HashMap<String, EncodedWaiter>>)
 /// The current heartbeat for each ttl, and when it expires without another beat.
 type HeartbeatsByTtl = Mutex<HashMap<Ttl, (HeartbeatRowId, Instant)>>;
 
-/// Renews holds over one connection.
+/// Renews holds.
 pub(super) struct RenewalClient {
-    manager: SessionManager,
+    /// The connection that carries only renewals. The maintenance opens it if it is needed.
+    pub(super) own_connection: SessionManager,
+    main_connection: SessionManager,
     heartbeats: Arc<HeartbeatsByTtl>,
     beats: Batcher<Ttl, Result<BeatResponse, BackendError>>,
     row_renewals: Batcher<(Ttl, Value), Result<HoldResponse, BackendError>>,
 }
 
 impl RenewalClient {
-    pub(super) fn new(manager: SessionManager) -> Self {
+    pub(super) fn new(own_connection: SessionManager, main_connection: SessionManager) -> Self {
+        let beats = Batcher::serial(usize::MAX);
         Self {
-            manager,
+            own_connection,
+            main_connection,
             heartbeats: Arc::default(),
-            beats: Batcher::serial(usize::MAX),
-            row_renewals: Batcher::new(MAX_BATCH_SIZE),
+            row_renewals: Batcher::taking_turns_with(&beats),
+            beats,
         }
+    }
+
+    /// Returns the connection for the next call. A renewal never waits for its own one to be opened,
+    /// because the server may accept no further connection.
+    fn manager(&self) -> &SessionManager {
+        match self.own_connection.current() {
+            Some(_) => &self.own_connection,
+            None => &self.main_connection,
+        }
+    }
+
+    /// Returns the heartbeat for `ttl`, if it outlasts the next renewal of a hold with that ttl.
+    fn lasting_heartbeat(&self, ttl: Ttl, now: Instant) -> Option<HeartbeatRowId> {
+        let (heartbeat, expires_at) = *self.heartbeats.lock().get(&ttl)?;
+        (expires_at.saturating_since(now) > ttl.as_duration() / 2).then_some(heartbeat)
     }
 
     pub(super) async fn renew(
         &self,
         request: &RenewRequest,
     ) -> Result<RenewResponse, BackendError> {
-        let context = &self.manager.dialer().context;
-        self.manager.record_ttl(request.ttl.as_duration());
+        let context = &self.main_connection.dialer().context;
+        self.main_connection.record_ttl(request.ttl.as_duration());
 
         // A beat only extends exclusive holds. It cannot issue a new token, guarantee the
         // whole ttl, or record that a hold is vacant.
@@ -84,7 +106,14 @@ impl RenewalClient {
             return self.renew_row(request, None).await;
         }
 
-        let manager = self.manager.clone();
+        // A beat would not extend a hold that is not attached yet, and would cost a second commit.
+        if let Some(heartbeat) = self.lasting_heartbeat(request.ttl, context.now())
+            && !context.own_holds.is_attached(heartbeat, request)
+        {
+            return Box::pin(self.renew_row(request, Some(heartbeat))).await;
+        }
+
+        let manager = self.manager().clone();
         let heartbeats = Arc::clone(&self.heartbeats);
         let send =
             move |ttls: Vec<_>| async move { send_beats(&manager, &heartbeats, &ttls).await };
@@ -124,7 +153,7 @@ impl RenewalClient {
         request: &RenewRequest,
         heartbeat: Option<HeartbeatRowId>,
     ) -> Result<RenewResponse, BackendError> {
-        let context = &self.manager.dialer().context;
+        let context = &self.main_connection.dialer().context;
         let row = json!({
             "key": encode_key(&request.key),
             "hold": request.hold.to_string(),
@@ -139,7 +168,7 @@ impl RenewalClient {
         });
 
         for _ in 0..MAX_LOCKED_ROW_TRIES {
-            let manager = self.manager.clone();
+            let manager = self.manager().clone();
             let send = move |rows| async move { renew_rows(&manager, rows).await };
             let response = self
                 .row_renewals
@@ -226,14 +255,25 @@ async fn send_beat(
     Ok(Arc::new(call.await?.response))
 }
 
+/// Renews the rows in as few statements as possible, which are sent together.
 async fn renew_rows(
     manager: &SessionManager,
     rows: Vec<(Ttl, Value)>,
 ) -> Vec<Result<HoldResponse, BackendError>> {
+    let statements = rows
+        .chunks(MAX_BATCH_SIZE)
+        .map(|rows| send_row_renewals(manager, rows));
+    join_all(statements).await.into_iter().flatten().collect()
+}
+
+async fn send_row_renewals(
+    manager: &SessionManager,
+    rows: &[(Ttl, Value)],
+) -> Vec<Result<HoldResponse, BackendError>> {
     let count = rows.len();
     let max_ttl_ms = rows.iter().map(|(ttl, _)| ttl.as_millis()).max();
     let params: &[SqlParam<'_>] = &[(&max_ttl_ms.map(i64::from), Type::INT8)];
-    let rows: &Value = &rows.into_iter().map(|(_, row)| row).collect();
+    let rows: &Value = &rows.iter().map(|(_, row)| row.clone()).collect();
 
     let call = manager.call(|connection| async move {
         connection
@@ -241,7 +281,14 @@ async fn renew_rows(
             .await
     });
     match call.await {
-        Ok(result) => result.response.into_iter().map(Ok).collect(),
+        Ok(result) if result.response.len() == count => {
+            result.response.into_iter().map(Ok).collect()
+        }
+        // The responses of later statements would be taken for the missing ones.
+        Ok(_) => {
+            let error = PostgresError::Protocol("a wrong number of renewals");
+            batcher::repeat_error(manager.dialer().context.backend_error(error), count)
+        }
         Err(error) => batcher::repeat_error(error, count),
     }
 }

@@ -26,6 +26,11 @@ pub(super) struct SchemaState {
 }
 
 impl SchemaState {
+    /// Returns whether grants are durable in every mode (see the SQL function `honour_lossless`).
+    pub(super) const fn makes_grants_durable(&self) -> bool {
+        self.is_lossless || self.has_withdrawal
+    }
+
     pub(super) fn findings(&self, server: &PostgresServerInfo, now: Instant) -> Vec<Finding> {
         let mut findings = Vec::new();
 

@@ -167,8 +167,17 @@ impl PostgresServer {
     /// If the standby cannot be created.
     #[must_use]
     pub fn start_streaming_standby(&self) -> Self {
+        self.start_standby_through(self.port)
+    }
+
+    /// Like [`Self::start_streaming_standby`], but the standby connects to the proxy at `port`.
+    ///
+    /// # Panics
+    /// If the standby cannot be created.
+    #[must_use]
+    pub fn start_standby_through(&self, port: u16) -> Self {
         let mut options = self.options.clone();
-        let primary = format!("host={} port={} user=postgres", options.address, self.port);
+        let primary = format!("host={} port={port} user=postgres", options.address);
         options.settings.push(("primary_conninfo", primary));
         let standby = self.start_copy(options, Some("standby.signal"));
 

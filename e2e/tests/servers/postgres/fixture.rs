@@ -118,6 +118,21 @@ pub(super) async fn wait_for_waiters(server: &PostgresServer, count: u64) {
         .await;
 }
 
+/// The SQL clauses that select the sessions of sidecars.
+pub(super) const FROM_SIDECAR_SESSIONS: &str =
+    "FROM pg_stat_activity WHERE application_name LIKE 'pawl/%'";
+
+/// Waits until the server has exactly `count` sessions of sidecars, all of which are set up.
+pub(super) async fn wait_for_sessions(server: &PostgresServer, count: usize) {
+    // A call is the last step of a dial, and a probe follows it later.
+    let is_set_up = format!(
+        "SELECT state = 'idle' AND query ~ 'commit_as|advisory_unlock|; SELECT$' {FROM_SIDECAR_SESSIONS}"
+    );
+    wait_for(&format!("exactly {count} sessions"))
+        .until(async || server.sql(&is_set_up) == vec!["t"; count])
+        .await;
+}
+
 /// Asserts that a key can be acquired, renewed and released with this configuration, and that it
 /// excludes a second backend meanwhile.
 pub(super) async fn assert_locking_works(config: PostgresConfig) {

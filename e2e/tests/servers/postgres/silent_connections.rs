@@ -16,7 +16,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::fixture::{
     MODES, config_at, holders::start_holder, lock_row, spawn_backend, spawn_backend_at,
-    spawn_backend_with_long_timeouts,
+    spawn_backend_with_long_timeouts, wait_for_sessions,
 };
 
 const TTL: Duration = Duration::from_secs(2);
@@ -142,15 +142,12 @@ async fn an_idle_connection_is_replaced_before_it_is_needed() {
         config.ttl = ttl(TTL);
         let a = spawn_backend(config);
 
-        // In Row mode the keys are spread over two connections. Both must have been used before
-        // they go silent.
-        for name in ["a", "b", "c", "d", "e", "f", "g", "h", "k"] {
-            let request = acquire_request(name);
-            let granted = a.acquire_until_granted(&request).await;
-            a.expect_released(&request, granted.token).await;
-        }
+        let request = acquire_request("k");
+        let granted = a.acquire_until_granted(&request).await;
+        a.expect_released(&request, granted.token).await;
 
-        let connections = proxy.accepted_count();
+        let connections = if mode == PostgresMode::Row { 2 } else { 1 };
+        wait_for_sessions(&server, connections).await;
         proxy.set_fault(ProxyFault::StallExisting);
         wait_for("the connections to be replaced")
             .until(async || proxy.accepted_count() >= 2 * connections)
