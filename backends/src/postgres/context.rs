@@ -92,7 +92,8 @@ impl BackendContext {
     }
 
     /// Returns how long a call may wait for a locked row. This is at most a sixteenth of the
-    /// shortest ttl, because the call also blocks those behind it on the same connection.
+    /// shortest ttl, because the call also blocks those behind it on the same connection. The SQL
+    /// function `is_standby_stalled` derives its limit from this.
     pub(super) fn lock_timeout(&self) -> Duration {
         (self.shortest_ttl() / 16).min(MAX_LOCK_TIMEOUT)
     }

@@ -21,7 +21,7 @@ pub(super) struct SchemaState {
     is_lossless: bool,
     /// Whether that declaration was withdrawn, and the standbys may not know it yet.
     pub(super) has_withdrawal: bool,
-    /// Whether the commit of a call has waited a second for a synchronous standby.
+    /// Whether the commit of a call has waited too long for a synchronous standby.
     is_standby_stalled: bool,
 }
 
@@ -46,8 +46,8 @@ impl SchemaState {
         if self.is_standby_stalled {
             findings.push(Finding::warning(
                 status_reasons::REPLICAS_UNCONFIRMED,
-                "commits are waiting for a synchronous standby, so calls that need one are \
-                 refused: start a standby that synchronous_standby_names lists",
+                "the synchronous standby is slow or away, so calls that need it may be refused: \
+                 check the standbys that synchronous_standby_names lists",
             ));
         }
 

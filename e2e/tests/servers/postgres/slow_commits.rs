@@ -16,9 +16,10 @@ use pawl_e2e::{
         requests::{HttpResponse, acquire, call, metric},
     },
 };
+use serde_json::json;
 use tokio::time::{Instant, sleep};
 
-use super::fixture::{declare_lossless, start_sidecar};
+use super::fixture::{declare_lossless, spec, start_sidecar};
 
 /// How long the standby lags. This is two and a half ttls.
 const LAG_SECONDS: u32 = 25;
@@ -161,4 +162,27 @@ async fn marks_cost_no_lease() {
 
     pair.assert_no_lease_is_lost(&pod, run_jobs(10, run_once))
         .await;
+}
+
+/// The last pods make their first call while another's commit has waited for more than a second.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_long_ttl_admits_new_pods_to_a_slow_server() {
+    for is_pooled in [false, true] {
+        let pair = LaggingPair::start(1_400).await;
+        let pooler = is_pooled.then(|| PgBouncer::start(&pair.primary, "transaction", 20));
+        let url = pooler.as_ref().map_or(pair.primary.url(), PgBouncer::url);
+        let mut spec = spec(&url, PostgresMode::Row);
+        spec["lease"] = json!({"ttl": "60s"});
+
+        let first = SidecarProcess::start(&spec).await;
+        acquire(&first, "first", "").await;
+        let pods = join_all((0..8).map(|_| SidecarProcess::start(&spec))).await;
+
+        pair.primary.require_synchronous_standby();
+        join_all(pods.iter().zip(0..).map(async |(pod, number)| {
+            sleep(Duration::from_millis(200) * number).await;
+            acquire(pod, &format!("k{number}"), r#"{"wait":"0s"}"#).await;
+        }))
+        .await;
+    }
 }

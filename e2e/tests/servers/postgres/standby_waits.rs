@@ -140,8 +140,9 @@ async fn assert_sessions_are_bounded(mode: PostgresMode, is_pooled: bool) {
     let connections = if mode == PostgresMode::Row { 6 } else { 3 };
     assert!((1..=connections).contains(&stuck), "{stuck} sessions");
     let sessions = "SELECT count(*) FROM pg_stat_activity WHERE application_name LIKE 'pawl/%'";
-    wait_for("two sessions for each connection")
-        .until(async || primary.select_number(sessions) <= 2 * connections)
+    // A slow mark opens the connection for renewals in Advisory mode too.
+    wait_for("two open connections for each sidecar, besides the waiting sessions")
+        .until(async || primary.select_number(sessions) <= connections + 6)
         .await;
     assert!(!primary.log().contains("canceling wait"));
 
