@@ -133,10 +133,10 @@ pub enum EngineError {
         retry_after: Duration,
     },
     /// The renewals of the policy's leases are falling behind, so no new lease is granted.
-    #[error(
-        "the sidecar cannot keep up with renewing its leases; give it more CPU, raise lease.ttl, or hold fewer keys"
-    )]
+    #[error("{}", describe_overload(*backend_latency))]
     Overloaded {
+        /// How long the backend takes for a renewal, or `None` if it responds quickly.
+        backend_latency: Option<Duration>,
         /// How long the caller should wait before it retries.
         retry_after: Duration,
     },
@@ -187,6 +187,19 @@ pub enum EngineError {
         /// How long the caller should wait before it retries.
         retry_after: Duration,
     },
+}
+
+/// Returns the message for an overload, with the remedy for its likely cause.
+fn describe_overload(backend_latency: Option<Duration>) -> String {
+    match backend_latency.map(pawl_lock::duration::display) {
+        Some(latency) => format!(
+            "new locks are refused, because the backend takes {latency} to renew a lease; check \
+             its load and its replication, or raise lease.ttl"
+        ),
+        None => "the sidecar cannot keep up with renewing its leases; give it more CPU, raise \
+                 lease.ttl, or hold fewer keys"
+            .to_owned(),
+    }
 }
 
 /// Returns the start of the message for a refused permit, or nothing for an ordinary lock.

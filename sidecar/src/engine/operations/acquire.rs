@@ -187,12 +187,10 @@ impl EngineState {
         }
 
         // Refuse new work before old work is lost (invariant: Bounded resources).
-        if backend
-            .call_queues
-            .borrow()
-            .is_overloaded(now, backend.call_timeout())
-        {
+        let queues = backend.call_queues.borrow();
+        if queues.is_overloaded(now, backend.call_timeout()) {
             return Err(EngineError::Overloaded {
+                backend_latency: queues.high_latency(now, backend.call_timeout()),
                 retry_after: DEFAULT_RETRY_AFTER,
             });
         }

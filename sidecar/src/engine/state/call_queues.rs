@@ -201,6 +201,11 @@ impl CallQueues {
         is_competing || self.are_renewals_behind(now)
     }
 
+    /// Returns how long the backend takes for a renewal, if that can explain an overload.
+    pub(crate) fn high_latency(&self, now: Instant, call_timeout: Duration) -> Option<Duration> {
+        self.renewal_window.high_latency(now, call_timeout)
+    }
+
     /// Returns whether a renewal is still queued while less than half of its ttl is left.
     fn are_renewals_behind(&self, now: Instant) -> bool {
         let renewals = &self.queues[CallKind::Renew as usize].queued;

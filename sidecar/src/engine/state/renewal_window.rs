@@ -34,6 +34,8 @@ pub(super) struct RenewalWindow {
     halved_at: Instant,
     slow_responses: u32,
     slow_until: Instant,
+    /// The duration of the last slow renewal, which may have timed out.
+    slow_latency: Duration,
     /// The duration of the last successful renewal.
     latency: Duration,
 }
@@ -46,6 +48,7 @@ impl RenewalWindow {
             halved_at: Instant::default(),
             slow_responses: 0,
             slow_until: Instant::default(),
+            slow_latency: Duration::ZERO,
             latency: Duration::ZERO,
         }
     }
@@ -59,6 +62,14 @@ impl RenewalWindow {
         now < self.slow_until
     }
 
+    /// Returns how long renewals take, unless they are fast.
+    pub(super) fn high_latency(&self, now: Instant, call_timeout: Duration) -> Option<Duration> {
+        if self.is_slow(now) {
+            return Some(self.slow_latency);
+        }
+        (!is_fast(self.latency, call_timeout)).then_some(self.latency)
+    }
+
     /// Returns how much time a hold must have left for its renewal to be likely to succeed.
     pub(super) fn margin(&self, call_timeout: Duration) -> Duration {
         (self.latency + self.latency / 4).max(call_timeout / 2)
@@ -70,11 +81,12 @@ impl RenewalWindow {
         let is_slow = elapsed > call_timeout / 2;
         if is_slow {
             self.slow_until = now.saturating_add(call_timeout * SLOW_FOR_TIMEOUTS);
+            self.slow_latency = elapsed;
         }
 
         if sample.is_success {
             self.latency = elapsed;
-            self.grow(elapsed <= call_timeout / 4);
+            self.grow(is_fast(elapsed, call_timeout));
             return;
         }
 
@@ -92,6 +104,10 @@ impl RenewalWindow {
             self.size = (self.size + 1).min(self.max_size);
         }
     }
+}
+
+fn is_fast(latency: Duration, call_timeout: Duration) -> bool {
+    latency <= call_timeout / 4
 }
 
 #[cfg(test)]

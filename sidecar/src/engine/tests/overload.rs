@@ -120,6 +120,14 @@ fn while_renewals_are_slow_only_their_own_backend_admits_few_acquires() {
         assert!((1..MAX_CALLS / 8).contains(&admitted), "{admitted}");
         assert!(is_shedding(&harness));
 
+        let refusal = results
+            .into_iter()
+            .find_map(Result::err)
+            .unwrap()
+            .to_string();
+        assert!(refusal.contains("the backend takes 1s"), "{refusal}");
+        assert!(!refusal.contains("CPU"), "{refusal}");
+
         let other = harness.engine.find_policy("other").unwrap();
         let options = AcquireOptions::default();
         let result = harness.engine.begin_acquire(&other, key("k"), options);
