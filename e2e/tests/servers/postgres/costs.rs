@@ -40,9 +40,9 @@ async fn start_sidecars(url: &str, mode: PostgresMode, count: usize) -> Vec<Side
     sidecars
 }
 
-/// Lets one caller at each sidecar hold the same key for 2 ms, `turns` times. Returns the process
+/// Lets one caller at each sidecar hold the same key for `hold_ms`, `turns` times. Returns the process
 /// ids of the sidecars in the order of their grants.
-async fn take_turns(sidecars: &[SidecarProcess], turns: usize) -> Vec<i32> {
+async fn take_turns(sidecars: &[SidecarProcess], hold_ms: u64, turns: usize) -> Vec<i32> {
     let path = SidecarProcess::lock_path("hot");
     let grants = RefCell::new(Vec::new());
 
@@ -51,7 +51,7 @@ async fn take_turns(sidecars: &[SidecarProcess], turns: usize) -> Vec<i32> {
         for _ in 0..turns {
             let lease = caller.acquire(&path, "").await.unwrap();
             grants.borrow_mut().push(sidecar.pid());
-            sleep(Duration::from_millis(2)).await;
+            sleep(Duration::from_millis(hold_ms)).await;
             caller.release(&lease.id).await.unwrap();
         }
     }))
@@ -87,7 +87,7 @@ async fn a_hot_key_behind_a_pooler_moves_quickly_and_in_order() {
     let writes_before = server.count_writes();
     let stalls = StallMeter::start();
     let start = Instant::now();
-    let grants = take_turns(&sidecars, TURNS).await;
+    let grants = take_turns(&sidecars, 2, TURNS).await;
     let took = start.elapsed();
     let writes = server.count_writes() - writes_before;
     println!("{} grants: {took:?}, {writes} writes", grants.len());
@@ -107,6 +107,31 @@ async fn a_hot_key_behind_a_pooler_moves_quickly_and_in_order() {
     );
     let limit = Duration::from_secs(1) * grant_count / 50 + stalls.total();
     assert!(took <= limit, "{took:?}");
+}
+
+#[tokio::test]
+async fn waiters_behind_a_pooler_poll_at_the_pace_of_their_queue() {
+    let server = start_quiet_server().await;
+    let pooler = PgBouncer::start(&server, "transaction", 10);
+    let sidecars = start_sidecars(&pooler.url(), PostgresMode::Row, 10).await;
+    let count_calls = async || {
+        let calls = sidecars
+            .iter()
+            .map(|it| metric(it, "pawl_backend_request_seconds_count"));
+        join_all(calls).await.into_iter().sum::<u64>()
+    };
+
+    for (hold_ms, turns) in [(2, 40), (20, 15), (100, 8)] {
+        let before = count_calls().await;
+        let start = Instant::now();
+        let grants = take_turns(&sidecars, hold_ms, turns).await;
+        let took = start.elapsed();
+
+        let grants = u64::try_from(grants.len()).unwrap();
+        let calls = count_calls().await - before;
+        println!("holds of {hold_ms} ms: {grants} grants in {took:?}, with {calls} calls");
+        assert!(calls <= 18 * grants, "{hold_ms} ms: {calls} calls");
+    }
 }
 
 #[tokio::test]
@@ -170,7 +195,7 @@ async fn a_handover_wakes_no_holder_of_another_key() {
     let contenders = start_sidecars(&server.url(), PostgresMode::Advisory, 3).await;
     let wakeups_per_handover = async || {
         let before = count_wakeups(&server);
-        let grants = take_turns(&contenders, 100).await;
+        let grants = take_turns(&contenders, 2, 100).await;
         (count_wakeups(&server) - before) / u64::try_from(grants.len()).unwrap()
     };
     let alone = wakeups_per_handover().await;
