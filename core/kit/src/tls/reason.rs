@@ -49,7 +49,8 @@ pub fn tls_explanation(reason: &str) -> &'static str {
             "has an X.509 certificate of version 1: issue one of version 3, with a subjectAltName"
         }
         "certificate_is_authority" => {
-            "shows the certificate of an authority: issue one for the server, or put this very one into ca.crt"
+            "presented a CA certificate instead of a server certificate: issue one for the server \
+             from a CA of your own, and put that CA into ca.crt"
         }
         "certificate_expired" => "has a certificate that expired: renew it",
         "certificate_not_yet_valid" => {

@@ -105,6 +105,8 @@ async fn a_self_signed_certificate_can_be_its_own_authority() {
     );
     let error = b.expect_error(&attempt()).await;
     assert_eq!(error.category(), ErrorCategory::Tls, "{error}");
+    // A server that makes its own certificate has another one after each restart.
+    assert!(error.to_string().contains("a CA of your own"), "{error}");
 }
 
 /// Outdated `openssl` instructions produce X.509 version 1 certificates.
