@@ -29,8 +29,8 @@ const HOLD_TIME: Duration = Duration::from_millis(1);
 /// The number of pods in [`Workload::HotKey`].
 pub(crate) const HOT_KEY_PODS: usize = 10;
 
-/// How long each of those pods holds the key.
-const HOT_KEY_HOLD_TIME: Duration = Duration::from_millis(2);
+/// How long each of those pods holds the key, in milliseconds. The longer time is that of the demo.
+pub(crate) const HOT_KEY_HOLDS_MS: [u32; 2] = [2, 20];
 
 /// The number of callers in [`Workload::Throughput`].
 const CONNECTIONS: usize = 64;
@@ -50,7 +50,7 @@ pub(crate) enum Workload {
     /// The clients `NAME` and `NAME-2` pass a key back and forth. The result is a time.
     Handover,
     /// The clients `NAME-0`, `NAME-1` and so on compete for one key. The result is a rate.
-    HotKey,
+    HotKey { hold_ms: u32 },
 }
 
 /// One row to measure.
@@ -146,10 +146,10 @@ impl Comparison<'_> {
                 let [cycles, time] = peer.send(&command).await?;
                 (cycles, time, format!("{time:.0} µs"))
             }
-            Workload::HotKey => {
+            Workload::HotKey { hold_ms } => {
                 // The round is longer, so that it can show a pod that starves.
                 let millis = 3 * millis;
-                let hold_us = HOT_KEY_HOLD_TIME.as_micros();
+                let hold_us = hold_ms * 1_000;
                 let command = format!("contend {client} {HOT_KEY_PODS} {hold_us} {millis}");
                 let [grants, seconds, wait_ms] = peer.send(&command).await?;
 
@@ -176,7 +176,7 @@ impl Workload {
         let (is_plausible, expected) = match self {
             Self::SameKey => (per_cycle <= 0.25, "at most 0.25"),
             // The first pod may reuse its hold until it learns of the others.
-            Self::HotKey => (per_cycle >= 0.9, "at least 0.9"),
+            Self::HotKey { .. } => (per_cycle >= 0.9, "at least 0.9"),
             _ => (per_cycle >= 0.99, "at least 1"),
         };
         if is_plausible {

@@ -7,6 +7,7 @@ use TargetBound::{AtLeast, AtMost, Unbounded};
 
 use crate::{
     bench::to_f64,
+    compare::HOT_KEY_HOLDS_MS,
     results::{BenchResults, FleetLoad, FleetRole, Measurement, SidecarUsage},
 };
 
@@ -31,10 +32,14 @@ const ROWS: &[TableRow] = &[
     ("node-local-fresh", "Node.js client, loopback: fresh key", "x", Unbounded),
     ("java-local-fresh", "Java client, loopback: fresh key", "x", Unbounded),
     ("go-local-fresh", "Go client, loopback: fresh key", "x", Unbounded),
-    ("redis-hot", "Redis, one hop: throughput of a hot key", "x", Unbounded),
-    ("postgres-hot", "Postgres, one hop: throughput of a hot key", "x", Unbounded),
-    ("pgbouncer-hot", "PgBouncer, one hop: throughput of a hot key", "x", Unbounded),
-    ("etcd-hot", "etcd, one hop: throughput of a hot key", "x", Unbounded),
+    ("redis-hot-2ms", "Redis, one hop: throughput of a hot key, held for 2 ms", "x", Unbounded),
+    ("redis-hot-20ms", "Redis, one hop: throughput of a hot key, held for 20 ms", "x", Unbounded),
+    ("postgres-hot-2ms", "Postgres, one hop: throughput of a hot key, held for 2 ms", "x", Unbounded),
+    ("postgres-hot-20ms", "Postgres, one hop: throughput of a hot key, held for 20 ms", "x", Unbounded),
+    ("pgbouncer-hot-2ms", "PgBouncer, one hop: throughput of a hot key, held for 2 ms", "x", Unbounded),
+    ("pgbouncer-hot-20ms", "PgBouncer, one hop: throughput of a hot key, held for 20 ms", "x", Unbounded),
+    ("etcd-hot-2ms", "etcd, one hop: throughput of a hot key, held for 2 ms", "x", Unbounded),
+    ("etcd-hot-20ms", "etcd, one hop: throughput of a hot key, held for 20 ms", "x", Unbounded),
     ("redis-hop-fresh", "Redis, one hop: fresh key", "x", AtMost(0.75)),
     ("redis-hop-same", "Redis, one hop: same key", "x", Unbounded),
     ("redis-hop-handover", "Redis, one hop: hand-over", "x", AtMost(0.05)),
@@ -147,15 +152,19 @@ fn render_clients(results: &BenchResults) -> String {
 }
 
 fn render_hot_keys(results: &BenchResults) -> String {
-    let mut text = "\n| ten pods want one key | grants a second (more is better) | details |\n\
-                    |---|---|---|\n"
-        .to_owned();
+    let mut text =
+        "\n| ten pods want one key | held for | grants a second (more is better) | details |\n\
+                    |---|---|---|---|\n"
+            .to_owned();
 
     for server in ["Redis", "Postgres", "PgBouncer", "etcd"] {
-        let id = format!("{}-hot", server.to_lowercase());
-        if let Some(measurement) = results.figures.get(&id) {
-            let ratio = format_ratio(measurement);
-            let _ = writeln!(text, "| {server} | {ratio} | {} |", measurement.details);
+        for hold_ms in HOT_KEY_HOLDS_MS {
+            let id = format!("{}-hot-{hold_ms}ms", server.to_lowercase());
+            if let Some(measurement) = results.figures.get(&id) {
+                let ratio = format_ratio(measurement);
+                let details = &measurement.details;
+                let _ = writeln!(text, "| {server} | {hold_ms} ms | {ratio} | {details} |");
+            }
         }
     }
     text

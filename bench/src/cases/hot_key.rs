@@ -14,13 +14,14 @@ use super::{one_hop_to, postgres, redis_spec, stores};
 use crate::{
     Error,
     bench::Bench,
-    compare::{Comparison, HOT_KEY_PODS, Workload},
+    compare::{Comparison, HOT_KEY_HOLDS_MS, HOT_KEY_PODS, Workload},
     peers::PeerProcess,
 };
 
 /// A server, and how Pawl and its rival reach it.
 struct Contest {
-    row: &'static str,
+    /// The start of the ids of its rows.
+    server: &'static str,
     port: u16,
     spec: fn(u16) -> Value,
     rival: &'static str,
@@ -35,7 +36,7 @@ pub(super) async fn measure(bench: &mut Bench) -> Result<(), Error> {
 
     // Unlike redsync, Redisson notifies its waiters, which makes it the stronger rival.
     let on_redis = Contest {
-        row: "redis-hot",
+        server: "redis",
         port: redis.port(),
         spec: redis_spec,
         rival: "redisson",
@@ -45,21 +46,21 @@ pub(super) async fn measure(bench: &mut Bench) -> Result<(), Error> {
 
     for contest in [
         Contest {
-            row: "postgres-hot",
+            server: "postgres",
             port: server.port(),
             spec: |port| postgres::spec(port, "Advisory"),
             rival: "pgx-wait",
             rival_address: postgres::url,
         },
         Contest {
-            row: "pgbouncer-hot",
+            server: "pgbouncer",
             port: pooler.port(),
             spec: |port| postgres::spec(port, "Row"),
             rival: "pgx-transaction",
             rival_address: postgres::url,
         },
         Contest {
-            row: "etcd-hot",
+            server: "etcd",
             port: etcd.port(),
             spec: stores::etcd_spec,
             rival: "concurrency",
@@ -89,14 +90,17 @@ impl Contest {
             sidecars.push(sidecar);
         }
 
-        let comparison = Comparison {
-            row: self.row,
-            workload: Workload::HotKey,
-            ours: "pawl",
-            sidecars: &sidecars.iter().collect::<Vec<_>>(),
-            theirs: rival,
-        };
-        comparison.run(bench, &mut peer).await
+        for hold_ms in HOT_KEY_HOLDS_MS {
+            let comparison = Comparison {
+                row: &format!("{}-hot-{hold_ms}ms", self.server),
+                workload: Workload::HotKey { hold_ms },
+                ours: "pawl",
+                sidecars: &sidecars.iter().collect::<Vec<_>>(),
+                theirs: rival,
+            };
+            comparison.run(bench, &mut peer).await?;
+        }
+        Ok(())
     }
 }
 
