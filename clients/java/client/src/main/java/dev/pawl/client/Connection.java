@@ -13,6 +13,8 @@ import java.nio.ByteBuffer;
 import java.nio.channels.SelectionKey;
 import java.nio.channels.SocketChannel;
 import java.time.Duration;
+import java.util.concurrent.locks.Lock;
+import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.Consumer;
 
 /**
@@ -32,7 +34,7 @@ final class Connection {
   private volatile SelectionKey key;
 
   /** Guards the fields below, and keeps the bytes in their order. */
-  private final Mutex mutex = new Mutex();
+  private final Lock lock = new ReentrantLock();
 
   private final ByteBuffer buffer = ByteBuffer.allocate(READ_SIZE);
   private ResponseParser parser;
@@ -80,11 +82,13 @@ final class Connection {
   }
 
   void send(Exchange next, byte[] request, Moment giveUpAt) throws IOException {
-    mutex.run(
-        () -> {
-          parser = new ResponseParser();
-          exchange = next;
-        });
+    lock.lock();
+    try {
+      parser = new ResponseParser();
+      exchange = next;
+    } finally {
+      lock.unlock();
+    }
 
     ByteBuffer bytes = ByteBuffer.wrap(request);
     for (channel.write(bytes); bytes.hasRemaining(); channel.write(bytes)) {
@@ -95,7 +99,12 @@ final class Connection {
   /** Passes everything that has arrived to the exchange. */
   void poll() {
     try {
-      mutex.run(this::readAll);
+      lock.lock();
+      try {
+        readAll();
+      } finally {
+        lock.unlock();
+      }
     } catch (RuntimeException | Error error) {
       // This call may have consumed the last event, and then nothing else would wake the poller.
       if (key != null) {
@@ -107,16 +116,23 @@ final class Connection {
 
   /** Closes the connection if it still belongs to this exchange. */
   void abort(Exchange aborted) {
-    mutex.run(
-        () -> {
-          if (aborted.equals(exchange)) {
-            close();
-          }
-        });
+    lock.lock();
+    try {
+      if (aborted.equals(exchange)) {
+        close();
+      }
+    } finally {
+      lock.unlock();
+    }
   }
 
   void close() {
-    mutex.run(() -> exchange = null);
+    lock.lock();
+    try {
+      exchange = null;
+    } finally {
+      lock.unlock();
+    }
 
     // If the close ran out of memory halfway, the poller would spin on this key.
     if (key != null) {
@@ -134,7 +150,7 @@ final class Connection {
     }
   }
 
-  /** Needs the mutex. */
+  /** Needs the lock. */
   private void readAll() {
     // The connection stays open, because closing it would free the key under the work.
     if (hasDroppedBytes && exchange != null) {
@@ -154,7 +170,7 @@ final class Connection {
     }
   }
 
-  /** Returns whether the response goes on, and more of it may have arrived. Needs the mutex. */
+  /** Returns whether the response goes on, and more of it may have arrived. Needs the lock. */
   private boolean readOnce() throws IOException {
     int length = channel.read(buffer.clear());
     if (length == 0) {

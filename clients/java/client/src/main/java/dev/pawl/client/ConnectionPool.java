@@ -6,13 +6,15 @@ import java.net.InetSocketAddress;
 import java.net.SocketAddress;
 import java.util.ArrayDeque;
 import java.util.Deque;
+import java.util.concurrent.locks.Lock;
+import java.util.concurrent.locks.ReentrantLock;
 
 /** Opens connections, and keeps idle ones for reuse. */
 final class ConnectionPool {
   private static final int MAX_IDLE_CONNECTIONS = 256;
 
   private final SocketAddress address;
-  private final Mutex mutex = new Mutex();
+  private final Lock lock = new ReentrantLock();
   private final Deque<Connection> idle = new ArrayDeque<>();
 
   /** Takes the path of a Unix socket, or a host that is resolved for each connection. */
@@ -50,12 +52,24 @@ final class ConnectionPool {
   }
 
   private Connection takeIdle() {
-    return mutex.get(idle::pollLast);
+    lock.lock();
+    try {
+      return idle.pollLast();
+    } finally {
+      lock.unlock();
+    }
   }
 
   private void keep(Connection connection) {
-    if (!mutex.get(() -> idle.size() < MAX_IDLE_CONNECTIONS && idle.add(connection))) {
-      connection.close();
+    lock.lock();
+    try {
+      if (idle.size() < MAX_IDLE_CONNECTIONS) {
+        idle.add(connection);
+        return;
+      }
+    } finally {
+      lock.unlock();
     }
+    connection.close();
   }
 }

@@ -2,6 +2,8 @@ package dev.pawl.client;
 
 import java.util.Set;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.locks.Lock;
+import java.util.concurrent.locks.ReentrantLock;
 
 /** Interrupts a thread when a lease is lost, but never after the lease has been closed. */
 final class Interrupter {
@@ -13,26 +15,28 @@ final class Interrupter {
   /** The thread's interrupters whose leases are lost, but not closed yet. */
   private final Set<Interrupter> fired = FIRED.get();
 
-  private final Mutex mutex = new Mutex();
+  private final Lock lock = new ReentrantLock();
   private boolean isStopped;
   private boolean hasInterrupted;
 
   void interrupt() {
-    mutex.run(
-        () -> {
-          if (isStopped) {
-            return;
-          }
+    lock.lock();
+    try {
+      if (isStopped) {
+        return;
+      }
 
-          // This comes first, so that whoever clears the status from now on also restores it.
-          fired.add(this);
+      // This comes first, so that whoever clears the status from now on also restores it.
+      fired.add(this);
 
-          // An interrupt that is already pending belongs to somebody else, and must not be cleared.
-          if (!thread.isInterrupted()) {
-            hasInterrupted = true;
-            thread.interrupt();
-          }
-        });
+      // An interrupt that is already pending belongs to somebody else, and must not be cleared.
+      if (!thread.isInterrupted()) {
+        hasInterrupted = true;
+        thread.interrupt();
+      }
+    } finally {
+      lock.unlock();
+    }
   }
 
   /**
@@ -41,16 +45,18 @@ final class Interrupter {
    */
   void stop() {
     boolean isOwnThread = thread.equals(Thread.currentThread());
-    mutex.run(
-        () -> {
-          // Another thread may have closed the lease first.
-          if (hasInterrupted && isOwnThread) {
-            hasInterrupted = false;
-            Thread.interrupted();
-          }
-          isStopped = true;
-          fired.remove(this);
-        });
+    lock.lock();
+    try {
+      // Another thread may have closed the lease first.
+      if (hasInterrupted && isOwnThread) {
+        hasInterrupted = false;
+        Thread.interrupted();
+      }
+      isStopped = true;
+      fired.remove(this);
+    } finally {
+      lock.unlock();
+    }
 
     // All leases share the thread's one status, so the work under this lease may have consumed the
     // interrupt of an outer one.

@@ -10,6 +10,8 @@ import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.locks.Lock;
+import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.Consumer;
 import java.util.function.Supplier;
 
@@ -46,9 +48,9 @@ final class LeaseState {
   /**
    * Guards all writes to the fields below. It is never held during a wait or a call of the stream.
    */
-  private final Mutex mutex = new Mutex();
+  private final Lock lock = new ReentrantLock();
 
-  /** Each is called once when the lease is lost, under the mutex, so it must not block. */
+  /** Each is called once when the lease is lost, under the lock, so it must not block. */
   private final List<Runnable> listeners = new ArrayList<>();
 
   private volatile Deadline deadline;
@@ -91,17 +93,19 @@ final class LeaseState {
   }
 
   void onEvent(Event event) {
-    mutex.run(
-        () -> {
-          if (event instanceof Event.Granted grant) {
-            deadline = grant.deadline();
-          } else if (event instanceof Event.Renewed renewal) {
-            deadline = renewal.deadline();
-          } else if (event instanceof Event.Ended end && streamEnd == null) {
-            streamEnd = end;
-          }
-          update();
-        });
+    lock.lock();
+    try {
+      if (event instanceof Event.Granted grant) {
+        deadline = grant.deadline();
+      } else if (event instanceof Event.Renewed renewal) {
+        deadline = renewal.deadline();
+      } else if (event instanceof Event.Ended end && streamEnd == null) {
+        streamEnd = end;
+      }
+      update();
+    } finally {
+      lock.unlock();
+    }
 
     if (!(event instanceof Event.Renewed)) {
       outcome.complete(event);
@@ -110,11 +114,13 @@ final class LeaseState {
 
   /** Starts to watch the deadline. Until then, an abandoned acquire has no timer to cancel. */
   void start(Duration chosenMargin) {
-    mutex.run(
-        () -> {
-          margin = chosenMargin;
-          update();
-        });
+    lock.lock();
+    try {
+      margin = chosenMargin;
+      update();
+    } finally {
+      lock.unlock();
+    }
   }
 
   /**
@@ -122,20 +128,24 @@ final class LeaseState {
    * the deadline, because an event that is being read may have newer ones behind it.
    */
   boolean isHeld() {
-    // Read the clock first. A pause then cannot hide a renewal that arrived in time.
-    boolean wasDue = isSignalDue();
     if (!hasEnded()) {
       stream.poll();
     }
 
-    if (wasDue) {
-      mutex.run(
-          () -> {
-            if (isSignalDue() && !hasEnded()) {
-              recordLoss(DEADLINE);
-              update();
-            }
-          });
+    // The clock is read after that poll, which may have waited for a lock, and before another one,
+    // so that a pause cannot hide a renewal that arrived in time.
+    if (isSignalDue() && !hasEnded()) {
+      stream.poll();
+
+      lock.lock();
+      try {
+        if (isSignalDue() && !hasEnded()) {
+          recordLoss(DEADLINE);
+          update();
+        }
+      } finally {
+        lock.unlock();
+      }
     }
     return !hasEnded();
   }
@@ -183,13 +193,15 @@ final class LeaseState {
   }
 
   void expireAfter(Duration time) {
-    mutex.run(
-        () -> {
-          // As with a short maxHold, the margin must leave most of the time to the work.
-          expiresAt = Moment.after(time);
-          expirySignalAt = expiresAt.plus(Durations.min(margin, time.dividedBy(5)).negated());
-          update();
-        });
+    lock.lock();
+    try {
+      // As with a short maxHold, the margin must leave most of the time to the work.
+      expiresAt = Moment.after(time);
+      expirySignalAt = expiresAt.plus(Durations.min(margin, time.dividedBy(5)).negated());
+      update();
+    } finally {
+      lock.unlock();
+    }
     isHeld();
   }
 
@@ -209,7 +221,7 @@ final class LeaseState {
     Optional<String> failure =
         finish(
             () -> {
-              mutex.run(this::dismissExpirySignal);
+              dismissExpirySignal();
               return loss == null && !keep.isZero() ? sendMark(Optional.of(keep)) : sendRelease();
             });
 
@@ -219,13 +231,18 @@ final class LeaseState {
   }
 
   /**
-   * Forgets a loss that only announced {@link #expiresAt}, if the work has ended in time. Needs the
-   * mutex. The release must have begun, so that the lease never counts as held again.
+   * Forgets a loss that only announced {@link #expiresAt}, if the work has ended in time. The
+   * release must have begun, so that the lease never counts as held again.
    */
   private void dismissExpirySignal() {
-    boolean hasTimeLeft = Durations.isPositive(limitToDeadline(expiresAt.remaining()));
-    if (hasExpired && hasTimeLeft && streamEnd == null) {
-      loss = null;
+    lock.lock();
+    try {
+      boolean hasTimeLeft = Durations.isPositive(limitToDeadline(expiresAt.remaining()));
+      if (hasExpired && hasTimeLeft && streamEnd == null) {
+        loss = null;
+      }
+    } finally {
+      lock.unlock();
     }
   }
 
@@ -244,9 +261,12 @@ final class LeaseState {
       try {
         failure = send.get();
       } catch (LostException lost) {
-        mutex.run(
-            () ->
-                loss = requireNonNullElse(loss, new Event.Ended(lost.reason(), lost.getMessage())));
+        lock.lock();
+        try {
+          loss = requireNonNullElse(loss, new Event.Ended(lost.reason(), lost.getMessage()));
+        } finally {
+          lock.unlock();
+        }
       } finally {
         stream.close(limitToDeadline(Durations.MAX));
         release.complete(failure);
@@ -266,14 +286,16 @@ final class LeaseState {
     // This finds a loss that no timer has reported yet.
     isHeld();
 
-    return mutex.get(
-        () -> {
-          boolean isFirst = !isReleased;
-          isReleased = true;
-          listeners.clear();
-          update();
-          return isFirst;
-        });
+    lock.lock();
+    try {
+      boolean isFirst = !isReleased;
+      isReleased = true;
+      listeners.clear();
+      update();
+      return isFirst;
+    } finally {
+      lock.unlock();
+    }
   }
 
   /**
@@ -324,18 +346,20 @@ final class LeaseState {
   }
 
   private void addListener(Runnable listener) {
-    mutex.run(
-        () -> {
-          if (loss != null) {
-            listener.run();
-          } else if (!isReleased) {
-            listeners.add(listener);
-          }
-        });
+    lock.lock();
+    try {
+      if (loss != null) {
+        listener.run();
+      } else if (!isReleased) {
+        listeners.add(listener);
+      }
+    } finally {
+      lock.unlock();
+    }
   }
 
   /**
-   * Signals a loss, or else sets the timer for the signal. Needs the mutex.
+   * Signals a loss, or else sets the timer for the signal. Needs the lock.
    *
    * <p>Any step can run out of memory. The old timer is cancelled last, so it then repeats them.
    */
@@ -360,7 +384,7 @@ final class LeaseState {
   }
 
   /**
-   * Records a loss. Needs the mutex. The stream stays open, because closing it would free the key
+   * Records a loss. Needs the lock. The stream stays open, because closing it would free the key
    * under the running work (invariant: The work stops before the lock moves).
    */
   private void recordLoss(Event.Ended end) {
@@ -382,7 +406,13 @@ final class LeaseState {
 
   private void onTimer() {
     isHeld();
-    mutex.run(this::update);
+
+    lock.lock();
+    try {
+      update();
+    } finally {
+      lock.unlock();
+    }
   }
 
   private boolean hasEnded() {

@@ -13,6 +13,8 @@ import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.OptionalInt;
+import java.util.concurrent.locks.Lock;
+import java.util.concurrent.locks.ReentrantLock;
 import java.util.function.Consumer;
 import java.util.stream.Stream;
 
@@ -39,7 +41,7 @@ final class MemoryTransport implements Transport {
   }
 
   /** Guards all fields, and those of the claims. */
-  private final Mutex mutex = new Mutex();
+  private final Lock lock = new ReentrantLock();
 
   /** In the order of their arrival. */
   private final List<Claim> claims = new ArrayList<>();
@@ -60,12 +62,15 @@ final class MemoryTransport implements Transport {
 
   @Override
   public Optional<Holder> holder(String policy, String key) {
-    return mutex.get(
-        () ->
-            claims.stream()
-                .filter(claim -> claim.stage == Stage.GRANTED && claim.covers(policy, key))
-                .findFirst()
-                .map(Claim::holder));
+    lock.lock();
+    try {
+      return claims.stream()
+          .filter(claim -> claim.stage == Stage.GRANTED && claim.covers(policy, key))
+          .findFirst()
+          .map(Claim::holder);
+    } finally {
+      lock.unlock();
+    }
   }
 
   @Override
@@ -134,12 +139,23 @@ final class MemoryTransport implements Transport {
 
   /** Applies a change, and whatever follows from it or from the passing of time. */
   private void change(Runnable action) {
-    mutex.run(
-        () -> {
-          advance();
-          action.run();
-          advance();
-        });
+    lock.lock();
+    try {
+      advance();
+      action.run();
+      advance();
+    } finally {
+      lock.unlock();
+    }
+  }
+
+  private void onTimer() {
+    lock.lock();
+    try {
+      advance();
+    } finally {
+      lock.unlock();
+    }
   }
 
   private void advance() {
@@ -160,7 +176,7 @@ final class MemoryTransport implements Transport {
             .map(claim -> claim.stageEnd.remaining())
             .min(Comparator.naturalOrder())
             .filter(delay -> delay.compareTo(Durations.MAX.dividedBy(2)) < 0)
-            .map(delay -> Timer.schedule(delay, () -> mutex.run(this::advance)))
+            .map(delay -> Timer.schedule(delay, this::onTimer))
             .orElse(null);
   }
 
@@ -298,13 +314,15 @@ final class MemoryTransport implements Transport {
     /** Renews only on demand, so that no pause can make the lease expire. */
     @Override
     public void poll() {
-      mutex.run(
-          () -> {
-            if (stage == Stage.GRANTED
-                && deadline.fromNow().compareTo(ttl.minus(ttl.dividedBy(3))) < 0) {
-              listener.accept(new Event.Renewed(renew()));
-            }
-          });
+      lock.lock();
+      try {
+        if (stage == Stage.GRANTED
+            && deadline.fromNow().compareTo(ttl.minus(ttl.dividedBy(3))) < 0) {
+          listener.accept(new Event.Renewed(renew()));
+        }
+      } finally {
+        lock.unlock();
+      }
     }
 
     @Override

@@ -33,7 +33,7 @@ final class Threads {
 
   /** Runs a task that may block, such as a loss handler of the application, or the log. */
   static void runHandler(Runnable task) {
-    // The pool has locks of its own, for which no virtual thread may queue (see Mutex).
+    // The timer repeats this if the pool cannot start a thread.
     runSoon(() -> HANDLERS.execute(task));
   }
 

@@ -3,21 +3,22 @@ package dev.pawl.client;
 import java.time.Duration;
 import java.util.PriorityQueue;
 import java.util.Queue;
+import java.util.concurrent.locks.Lock;
 import java.util.concurrent.locks.LockSupport;
+import java.util.concurrent.locks.ReentrantLock;
 
 /**
  * A task that is due at some time. All timers share one thread, which ends when it is idle.
  *
  * <p>A {@code ScheduledThreadPoolExecutor} does not serve. An {@link OutOfMemoryError} can end its
- * thread, and the pending tasks then wait until another one is scheduled. That thread also queues
- * for a lock together with the virtual threads that schedule tasks (see {@link Mutex}).
+ * thread, and the pending tasks then wait until another one is scheduled.
  */
 final class Timer {
   /** Every lease needs the thread, so it outlasts the pauses between them. */
   private static final long IDLE_NANOS = Duration.ofSeconds(60).toNanos();
 
   /** Guards the static fields below, and {@link #dueAt}. */
-  private static final Mutex MUTEX = new Mutex();
+  private static final Lock LOCK = new ReentrantLock();
 
   private static final Queue<Timer> PENDING =
       new PriorityQueue<>((first, second) -> Long.signum(first.dueAt - second.dueAt));
@@ -42,30 +43,42 @@ final class Timer {
 
   /** Runs a task after a delay, and again for as long as it throws. The task must not block. */
   static Timer schedule(Duration delay, Runnable task) {
-    return MUTEX.get(
-        () -> {
-          if (thread == null) {
-            thread = Threads.startLoop("pawl-timer", Timer::step);
-          }
+    LOCK.lock();
+    try {
+      if (thread == null) {
+        thread = Threads.startLoop("pawl-timer", Timer::step);
+      }
 
-          lastUsedAt = System.nanoTime();
-          var timer = new Timer(lastUsedAt + delay.toNanos(), task);
-          PENDING.add(timer);
-          if (timer.equals(PENDING.peek())) {
-            LockSupport.unpark(thread);
-          }
-          return timer;
-        });
+      lastUsedAt = System.nanoTime();
+      var timer = new Timer(lastUsedAt + delay.toNanos(), task);
+      PENDING.add(timer);
+      if (timer.equals(PENDING.peek())) {
+        LockSupport.unpark(thread);
+      }
+      return timer;
+    } finally {
+      LOCK.unlock();
+    }
   }
 
   /** Returns the number of pending timers. */
   static int count() {
-    return MUTEX.get(PENDING::size);
+    LOCK.lock();
+    try {
+      return PENDING.size();
+    } finally {
+      LOCK.unlock();
+    }
   }
 
   /** Drops the task, unless it is already about to run. */
   void cancel() {
-    MUTEX.run(() -> PENDING.remove(this));
+    LOCK.lock();
+    try {
+      PENDING.remove(this);
+    } finally {
+      LOCK.unlock();
+    }
   }
 
   /** Runs a task that is due, or sleeps. Returns false if the thread has to end. */
@@ -73,7 +86,7 @@ final class Timer {
     Timer next;
     long delay;
 
-    MUTEX.lock();
+    LOCK.lock();
     try {
       next = PENDING.peek();
       delay = (next == null ? lastUsedAt + IDLE_NANOS : next.dueAt) - System.nanoTime();
@@ -88,7 +101,7 @@ final class Timer {
         PENDING.add(next);
       }
     } finally {
-      MUTEX.unlock();
+      LOCK.unlock();
     }
 
     if (delay > 0) {

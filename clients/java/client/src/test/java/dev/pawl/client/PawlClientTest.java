@@ -9,6 +9,8 @@ import java.time.Instant;
 import java.time.temporal.ChronoUnit;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.concurrent.CountDownLatch;
+import java.util.function.Consumer;
 import java.util.logging.Logger;
 import org.junit.jupiter.api.Test;
 
@@ -95,6 +97,33 @@ class PawlClientTest {
     var afterSuspend =
         new Deadline(Moment.after(Duration.ofHours(1)), Instant.now().minusSeconds(1));
     assertThat(afterSuspend.fromNow()).isNegative();
+  }
+
+  /** A virtual thread without a carrier can stall both the caller and the timer like this. */
+  @Test
+  void isHeldReadsTheClockAfterItHasWaitedForALock() throws Exception {
+    // The loss is due after a second, and no event announces it.
+    LockOptions options =
+        DEFAULTS
+            .withTtl(Duration.ofMinutes(1))
+            .withMaxHold(Duration.ofSeconds(30))
+            .withMargin(Duration.ofSeconds(29));
+    var transport = new MemoryTransport();
+    var request = new AcquireRequest("-", List.of("k"), options, false);
+    LeaseState lease = new Acquirer(transport, Duration.ZERO).acquire(request).orElseThrow();
+
+    // The double holds its lock while it delivers an event.
+    var isStalled = new CountDownLatch(1);
+    Consumer<Event> stall =
+        event -> {
+          isStalled.countDown();
+          Threads.sleepUninterruptibly(Duration.ofSeconds(2));
+        };
+    var other = new AcquireRequest("-", List.of("other"), DEFAULTS, false);
+    new Thread(() -> transport.newStream(other).open(stall)).start();
+    isStalled.await();
+
+    assertThat(lease.isHeld()).isFalse();
   }
 
   @Test

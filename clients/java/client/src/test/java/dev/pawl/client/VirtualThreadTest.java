@@ -8,18 +8,18 @@ import dev.pawl.testsupport.Sidecar;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.ArrayList;
-import java.util.List;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.Future;
 import java.util.concurrent.FutureTask;
-import java.util.concurrent.atomic.AtomicBoolean;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.condition.EnabledForJreRange;
 import org.junit.jupiter.api.condition.JRE;
 import org.junit.jupiter.api.io.TempDir;
 
-/** The client on virtual threads. Run it on Java 21, because monitors do not pin since Java 24. */
+/**
+ * The client on virtual threads. Monitors pin them on Java 21, but not on 25, so run it on both.
+ */
 @EnabledForJreRange(min = JRE.JAVA_21)
 class VirtualThreadTest {
   @Test
@@ -68,45 +68,28 @@ class VirtualThreadTest {
         .hasRootCauseInstanceOf(InterruptedException.class);
   }
 
+  /** Since Java 24, a thread that holds one of the client's locks can lose its carrier. */
   @Test
-  void virtualThreadsWithoutACarrierDelayNoSignal(@TempDir Path directory) throws Exception {
+  void fiftyThreadsThatLockDelayNoOtherThread(@TempDir Path directory) throws Exception {
     try (Sidecar sidecar = Sidecar.start(directory, "{\"backend\": {\"memory\": {}}}")) {
-      PawlClient pawl = PawlClient.builder().url(sidecar.url()).build();
-      for (int round = 0; round < 5; round++) {
-        Lease checked = pawl.lock("checked/" + round, endingAfter(Duration.ofSeconds(1)));
-        Lease other = pawl.lock("other/" + round, endingAfter(Duration.ofMillis(1200)));
-        var signal = new CountDownLatch(1);
-        other.onLost(lost -> signal.countDown());
+      for (int round = 0; round < 20; round++) {
+        // The threads of a new client also contend for registering their connections.
+        try (PawlClient pawl = PawlClient.builder().url(sidecar.url()).build()) {
+          var tokens = new ArrayList<Future<Long>>();
+          for (int i = 0; i < 50; i++) {
+            String key = "account/" + i;
+            tokens.add(startVirtualThread(() -> pawl.withLock(key, Lease::token)));
+          }
 
-        var isOver = new AtomicBoolean();
-        try {
-          occupyCarriers(checked::isHeld, isOver);
-          assertThat(signal.await(10, SECONDS)).as("the loss is signalled").isTrue();
-        } finally {
-          isOver.set(true);
+          while (!tokens.stream().allMatch(Future::isDone)) {
+            assertThat(startVirtualThread(() -> "unrelated")).succeedsWithin(Duration.ofSeconds(3));
+            Thread.sleep(10);
+          }
+          for (Future<Long> token : tokens) {
+            assertThat(token.get()).isPositive();
+          }
         }
       }
-    }
-  }
-
-  private static LockOptions endingAfter(Duration maxHold) {
-    return LockOptions.defaults().withMaxHold(maxHold);
-  }
-
-  /** Repeats an action on every carrier. A thread that parks loses its carrier until the end. */
-  private static void occupyCarriers(Runnable action, AtomicBoolean isOver) throws Exception {
-    for (Runnable step : List.<Runnable>of(action, Thread::onSpinWait)) {
-      for (int i = 0; i < Runtime.getRuntime().availableProcessors(); i++) {
-        var unused =
-            startVirtualThread(
-                () -> {
-                  while (!isOver.get()) {
-                    step.run();
-                  }
-                  return null;
-                });
-      }
-      Thread.sleep(30);
     }
   }
 
