@@ -37,10 +37,20 @@ groups:
             application that crashed or hangs, or raise the limit in the policy.
           runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlleasesoverrun
       - alert: PawlWaitersStuck
-        # Callers are running out of time, and either nothing is granted or one lease stays the
-        # oldest. A standby has no time limit, so it is never a slow waiter.
+        # Callers run out of time or pile up, and either nothing is granted or one lease stays the
+        # oldest. Standbys have no time limit, and their number in one pod does not grow. Growth is
+        # measured from the lowest level that lasted for five minutes, because a pod has no standbys
+        # while its application starts.
         expr: |
-          sum by (namespace, policy) (max_over_time(pawl_lock_slow_waiters[3m])) > 0
+          (
+            sum by (namespace, policy) (max_over_time(pawl_lock_slow_waiters[3m])) > 0
+            or
+            max by (namespace, policy) (
+              pawl_lock_waiters - min_over_time(
+                (max_over_time(pawl_lock_waiters[5m]) and pawl_lock_waiters offset 5m)[60m:]
+              )
+            ) > 10
+          )
           unless (
             sum by (namespace, policy) (increase(pawl_lock_acquires_total{result="granted"}[5m])) > 0
             unless
@@ -54,8 +64,8 @@ groups:
         annotations:
           summary: A lock of {{ $labels.namespace }}/{{ $labels.policy }} seems stuck
           description: >-
-            Callers have used more than half of their wait, and will fail when it ends. Find the
-            holder with `kubectl pawl locks -n {{ $labels.namespace }}`.
+            Callers are piling up, or have used more than half of their wait. Find the holder with
+            `kubectl pawl locks -n {{ $labels.namespace }}`.
           runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlwaitersstuck
       - alert: PawlLimitReached
         expr: |

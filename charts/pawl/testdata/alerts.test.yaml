@@ -20,6 +20,58 @@ tests:
         eval_time: 30m
         exp_samples: []
     alert_rule_test: []
+  - name: a leader's Deployment gains a pod every minute
+    interval: 30s
+    input_series:
+      - series: pawl_oldest_lease_age_seconds{namespace="shop",pod="a",policy="jobs",backend="redis"}
+        values: 10+30x60
+      - series: pawl_lock_waiters{namespace="shop",pod="b",policy="jobs",backend="redis"}
+        values: 1x60
+      - series: pawl_lock_waiters{namespace="shop",pod="c",policy="jobs",backend="redis"}
+        values: _x14 0 1x45
+      - series: pawl_lock_waiters{namespace="shop",pod="d",policy="jobs",backend="redis"}
+        values: _x16 0 1x43
+      - series: pawl_lock_waiters{namespace="shop",pod="e",policy="jobs",backend="redis"}
+        values: _x18 0 1x41
+      - series: pawl_lock_waiters{namespace="shop",pod="f",policy="jobs",backend="redis"}
+        values: _x20 0 1x39
+      - series: pawl_lock_waiters{namespace="shop",pod="g",policy="jobs",backend="redis"}
+        values: _x22 0 1x37
+      - series: pawl_lock_waiters{namespace="shop",pod="h",policy="jobs",backend="redis"}
+        values: _x24 0 1x35
+      - series: pawl_lock_waiters{namespace="shop",pod="i",policy="jobs",backend="redis"}
+        values: _x26 0 1x33
+      - series: pawl_lock_waiters{namespace="shop",pod="j",policy="jobs",backend="redis"}
+        values: _x28 0 1x31
+      - series: pawl_lock_waiters{namespace="shop",pod="k",policy="jobs",backend="redis"}
+        values: _x30 0 1x29
+      - series: pawl_lock_waiters{namespace="shop",pod="l",policy="jobs",backend="redis"}
+        values: _x32 0 1x27
+      - series: pawl_lock_waiters{namespace="shop",pod="m",policy="jobs",backend="redis"}
+        values: _x34 0 1x25
+      - series: pawl_lock_waiters{namespace="shop",pod="n",policy="jobs",backend="redis"}
+        values: _x36 0 1x23
+    promql_expr_test:
+      - expr: count by (alertname) (count_over_time(ALERTS{alertstate="firing",namespace="shop"}[30m]))
+        eval_time: 30m
+        exp_samples: []
+    alert_rule_test: []
+  - name: a pod with 32 standbys starts slowly, another restarts them, and a leader steps down
+    interval: 30s
+    input_series:
+      - series: pawl_oldest_lease_age_seconds{namespace="shop",pod="a",policy="jobs",backend="redis"}
+        values: 10+30x60
+      - series: pawl_lock_waiters{namespace="shop",pod="b",policy="jobs",backend="redis"}
+        values: _x10 0x6 32x43
+      - series: pawl_lock_waiters{namespace="shop",pod="c",policy="jobs",backend="redis"}
+        values: 32x20 0x4 32x34
+      - series: pawl_lock_waiters{namespace="shop",pod="d",policy="jobs",backend="redis"}
+        values: 0x20 1x39
+    promql_expr_test:
+      - expr: count by (alertname) (count_over_time(ALERTS{alertstate="firing",namespace="shop"}[30m]))
+        eval_time: 30m
+        exp_samples: []
+    alert_rule_test: []
   - name: a wrong password, a burst at a limit and slow requests each last for one minute
     interval: 30s
     input_series:
@@ -163,8 +215,8 @@ tests:
             exp_annotations:
               summary: A lock of shop/payments seems stuck
               description: >-
-                Callers have used more than half of their wait, and will fail when it ends. Find the
-                holder with `kubectl pawl locks -n shop`.
+                Callers are piling up, or have used more than half of their wait. Find the holder
+                with `kubectl pawl locks -n shop`.
               runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlwaitersstuck
       - alertname: PawlWaitersStuck
         eval_time: 28m30s
@@ -202,6 +254,60 @@ tests:
       - alertname: PawlWaitersStuck
         eval_time: 15m
         exp_alerts: *PawlWaitersStuck
+  - name: one lease stays while 240 callers without a time limit pile up in 20 minutes
+    interval: 30s
+    input_series:
+      - series: pawl_oldest_lease_age_seconds{namespace="shop",pod="a",policy="payments",backend="redis"}
+        values: 10+30x40
+      - series: pawl_lock_waiters{namespace="shop",pod="a",policy="payments",backend="redis"}
+        values: 0+6x40
+      - series: pawl_lock_slow_waiters{namespace="shop",pod="a",policy="payments",backend="redis"}
+        values: 0x40
+      - series: pawl_lock_acquires_total{namespace="shop",pod="a",policy="payments",backend="redis",result="granted"}
+        values: 0+100x40
+    alert_rule_test:
+      - alertname: PawlWaitersStuck
+        eval_time: 10m
+        exp_alerts: []
+      - alertname: PawlWaitersStuck
+        eval_time: 12m
+        exp_alerts: *PawlWaitersStuck
+      - alertname: PawlWaitersStuck
+        eval_time: 20m
+        exp_alerts: *PawlWaitersStuck
+  - name: a holder hangs, and 240 callers use up the threads of another pod at once
+    interval: 30s
+    input_series:
+      - series: pawl_oldest_lease_age_seconds{namespace="shop",pod="a",policy="payments",backend="redis"}
+        values: 0x20 10+30x140
+      - series: pawl_lock_waiters{namespace="shop",pod="b",policy="payments",backend="redis"}
+        values: 0x20 240x140
+    alert_rule_test:
+      - alertname: PawlWaitersStuck
+        eval_time: 15m
+        exp_alerts: []
+      - alertname: PawlWaitersStuck
+        eval_time: 16m
+        exp_alerts: *PawlWaitersStuck
+      - alertname: PawlWaitersStuck
+        eval_time: 69m
+        exp_alerts: *PawlWaitersStuck
+      - alertname: PawlWaitersStuck
+        eval_time: 71m
+        exp_alerts: []
+  - name: a queue grows, but its holders change
+    interval: 30s
+    input_series:
+      - series: pawl_oldest_lease_age_seconds{namespace="shop",pod="a",policy="payments",backend="redis"}
+        values: 1+30x5 1+30x5 1+30x5 1+30x5 1+30x5 1+30x5 1+30x5
+      - series: pawl_lock_waiters{namespace="shop",pod="a",policy="payments",backend="redis"}
+        values: 0+6x40
+      - series: pawl_lock_acquires_total{namespace="shop",pod="a",policy="payments",backend="redis",result="granted"}
+        values: 0+5x40
+    alert_rule_test:
+      - alertname: PawlWaitersStuck
+        eval_time: 20m
+        exp_alerts: []
   - name: requests are refused at maxHeld for ten minutes
     interval: 30s
     input_series:
