@@ -2,7 +2,10 @@
 
 import assert from "node:assert/strict";
 import { execFile } from "node:child_process";
+import { once } from "node:events";
 import { readFileSync, writeFileSync } from "node:fs";
+import { createServer } from "node:http";
+import type { AddressInfo } from "node:net";
 import { join } from "node:path";
 import { test } from "node:test";
 import { promisify } from "node:util";
@@ -26,21 +29,22 @@ new PawlCoordinator(new Client({ sidecar: new MemorySidecar() }));
 await new Client().withLock("k", (lease) => console.log(lease.token));
 `;
 
+/** Takes a lock, and then sends an ordinary request to the same address. */
+const LOCK_AND_GET = `
+const { Client } = require("@pawl/client");
+new Client().withLock("k", () => {}).then(() => {
+  require("node:http").get(process.env.PAWL_URL + "/ordinary", (response) => response.resume());
+});
+`;
+
 /** Prints each request that is traced. */
-const tracedProgram = (options: string) => `
+const TRACED = `
 const { HttpInstrumentation } = require("@opentelemetry/instrumentation-http");
 const { NodeTracerProvider } = require("@opentelemetry/sdk-trace-node");
 
 new NodeTracerProvider().register();
-new HttpInstrumentation({
-  requestHook: ({ attributes }, request) =>
-    console.log(attributes["url.full"] ?? attributes["http.url"], request.getHeader("traceparent")),
-  ${options}
-});
-
-const { Client } = require("@pawl/client");
-new Client().withLock("k", () => {});
-`;
+new HttpInstrumentation({ requestHook: (span, request) => console.log(request.path) });
+${LOCK_AND_GET}`;
 
 const JEST_TEST = `
 const { Client, LostError } = require("@pawl/client");
@@ -106,20 +110,31 @@ test("the package works in an empty project", async (t) => {
     }
   });
 
-  await t.test("under OpenTelemetry, where the README's option hides the lease id", async () => {
+  await t.test("under OpenTelemetry, which sees no lease id", async () => {
     await install(
       "@opentelemetry/api@1.9.1",
       "@opentelemetry/instrumentation-http@0.223.3",
       "@opentelemetry/sdk-trace-node@2.12.2",
     );
-    const trace = (options = "") => {
-      writeFileSync(join(project, "traced.cjs"), tracedProgram(options));
-      return run(process.execPath, "traced.cjs");
-    };
+    writeFileSync(join(project, "traced.cjs"), TRACED);
+    assert.equal(await run(process.execPath, "traced.cjs"), "/ordinary\n");
+  });
 
-    assert.match(await trace(), /\/v1\/leases\/[0-9a-f]{32}/);
-    const option = /```js\n(.*?)```/s.exec(readme)?.[1];
-    assert.match(await trace(option), /^\S+\/v1\/locks\/-\/k 00-[0-9a-f-]+\n$/);
+  await t.test("under global-agent, whose proxy gets no request of the client", async (t) => {
+    const proxied: unknown[] = [];
+    const proxy = createServer((request, response) => {
+      proxied.push(request.url);
+      response.writeHead(403).end();
+    });
+    await once(proxy.listen(0, "127.0.0.1"), "listening");
+    t.after(() => proxy.close());
+
+    await install("global-agent@4.1.10");
+    writeFileSync(join(project, "proxied.cjs"), LOCK_AND_GET);
+    const { port } = proxy.address() as AddressInfo;
+    const setting = `GLOBAL_AGENT_HTTP_PROXY=http://127.0.0.1:${port}`;
+    await run("env", setting, process.execPath, "--require=global-agent/bootstrap", "proxied.cjs");
+    assert.deepEqual(proxied, [`${env.PAWL_URL}/ordinary`]);
   });
 
   await t.test("under Jest", async () => {
