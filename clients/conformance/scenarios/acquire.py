@@ -9,6 +9,7 @@ from urllib.parse import unquote
 
 from ..checks import QUIET, Stopwatch, require, require_between, require_equal, wait_until
 from ..scene import scenario
+from ..scripted import grant
 
 UNITS_MS = {"h": 3_600_000, "m": 60_000, "s": 1000, "ms": 1}
 
@@ -274,6 +275,20 @@ def a_cancelled_waiter_leaves_the_queue(scene, op):
     holder.release()
     probe.lock("k", waitMs=1000)
     require(not waiter.has("started"), "the cancelled work has started")
+
+
+@scenario(cases=["before_head", "after_head"])
+def a_grant_for_a_cancelled_acquire_is_closed(scene, moment):
+    sidecar = scene.scripted()
+    waiter = scene.probe(sidecar).start("lock", "k")
+    stream = sidecar.expect("POST")
+    if moment == "after_head":
+        stream.send("queued", {"position": 1})
+
+    waiter.then("cancel").result()
+    waiter.error("Cancelled")
+    stream.send("granted", grant())
+    wait_until(stream.is_closed, "the client closes the stream")
 
 
 @scenario(double=True)

@@ -46,6 +46,28 @@ new NodeTracerProvider().register();
 new HttpInstrumentation({ requestHook: (span, request) => console.log(request.path) });
 ${LOCK_AND_GET}`;
 
+/** nock 13 forwards a request that matches no mock, but not the destruction of that request. */
+const CANCELLED_UNDER_NOCK = `
+import assert from "node:assert/strict";
+import nock from "nock";
+import { Client } from "@pawl/client";
+
+nock(process.env.PAWL_URL, { allowUnmocked: true }).post(/locks/, { other: "body" }).reply(500);
+const locks = new Client();
+
+const beforeResponse = new AbortController();
+setImmediate(() => beforeResponse.abort());
+await assert.rejects(locks.lock("free", { signal: beforeResponse.signal }), { name: "AbortError" });
+
+await locks.withLock("busy", async () => {
+  const whileQueued = AbortSignal.timeout(1000);
+  await assert.rejects(locks.lock("busy", { signal: whileQueued }), { name: "TimeoutError" });
+});
+
+// Only an open stream keeps the process alive.
+setTimeout(() => assert.fail("a cancelled acquire has its lease"), 10_000).unref();
+`;
+
 const JEST_TEST = `
 const { Client, LostError } = require("@pawl/client");
 const { MemorySidecar } = require("@pawl/client/testing");
@@ -135,6 +157,12 @@ test("the package works in an empty project", async (t) => {
     const setting = `GLOBAL_AGENT_HTTP_PROXY=http://127.0.0.1:${port}`;
     await run("env", setting, process.execPath, "--require=global-agent/bootstrap", "proxied.cjs");
     assert.deepEqual(proxied, [`${env.PAWL_URL}/ordinary`]);
+  });
+
+  await t.test("under nock, where a cancelled acquire still gets its response", async () => {
+    await install("nock@13.5.6");
+    writeFileSync(join(project, "cancelled.mjs"), CANCELLED_UNDER_NOCK);
+    await run(process.execPath, "cancelled.mjs");
   });
 
   await t.test("under Jest", async () => {
