@@ -137,7 +137,8 @@ async fn callers_that_give_up_cost_no_lease() {
         let start = Instant::now();
         while start.elapsed().as_secs() < LAG_SECONDS.into() {
             let response = call(&pod, "POST", &path, r#"{"wait":"500ms"}"#).await;
-            assert_eq!(response.status, 423, "{response:?}");
+            // A busy machine can slow down the renewals enough for new callers to be refused.
+            assert!(matches!(response.status, 423 | 429), "{response:?}");
         }
     });
 

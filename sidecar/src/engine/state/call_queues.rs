@@ -14,9 +14,12 @@ use pawl_lock::{
 
 use super::{
     calls::CallKind,
-    renewal_window::{MIN_WINDOW, RenewalSample, RenewalWindow},
+    renewal_window::{RenewalSample, RenewalWindow},
 };
 use crate::engine::SlotId;
+
+/// While renewals are slow, new acquires are refused if more acquires and releases are in flight.
+const MAX_COMPETING_CALLS: usize = 8;
 
 /// Returns the error for a call that has expired in its queue. `has_progress` says whether others
 /// of its kind have succeeded meanwhile. If so, the cause is the load and not the backend.
@@ -80,7 +83,7 @@ impl CallQueues {
 
         Self {
             queues,
-            renewal_window: RenewalWindow::new(profile.max_renewals),
+            renewal_window: RenewalWindow::new(profile.min_renewals, profile.max_renewals),
             last_sequence: 0,
             last_success_at: Instant::default(),
         }
@@ -196,7 +199,7 @@ impl CallQueues {
             .map(|kind| self.queues[kind as usize].in_flight)
             .iter()
             .sum();
-        let is_competing = self.renewal_window.is_slow(now) && other_calls > MIN_WINDOW;
+        let is_competing = self.renewal_window.is_slow(now) && other_calls > MAX_COMPETING_CALLS;
 
         is_competing || self.are_renewals_behind(now)
     }

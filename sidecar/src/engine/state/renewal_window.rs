@@ -9,8 +9,6 @@ use std::time::Duration;
 
 use pawl_lock::Instant;
 
-/// So few calls in flight are never taken for the cause of congestion.
-pub(super) const MIN_WINDOW: usize = 8;
 /// While responses are slow, the window grows by one after this many of them.
 const SLOW_RESPONSES_PER_STEP: u32 = 16;
 /// For how many call timeouts the backend counts as slow after a slow renewal.
@@ -30,6 +28,7 @@ pub(super) struct RenewalSample {
 #[derive(Debug)]
 pub(super) struct RenewalWindow {
     size: usize,
+    min_size: usize,
     max_size: usize,
     halved_at: Instant,
     slow_responses: u32,
@@ -41,9 +40,10 @@ pub(super) struct RenewalWindow {
 }
 
 impl RenewalWindow {
-    pub(super) fn new(max_size: usize) -> Self {
+    pub(super) fn new(min_size: usize, max_size: usize) -> Self {
         Self {
             size: max_size,
+            min_size,
             max_size,
             halved_at: Instant::default(),
             slow_responses: 0,
@@ -91,8 +91,8 @@ impl RenewalWindow {
         }
 
         // The renewals that were sent before the last halving belong to the same congestion.
-        if is_slow && sample.started_at >= self.halved_at && sample.in_flight > MIN_WINDOW {
-            self.size = (sample.in_flight / 2).max(MIN_WINDOW).min(self.size);
+        if is_slow && sample.started_at >= self.halved_at && sample.in_flight > self.min_size {
+            self.size = (sample.in_flight / 2).max(self.min_size).min(self.size);
             self.halved_at = now;
         }
     }
@@ -128,7 +128,7 @@ mod tests {
 
     #[test]
     fn the_timeouts_of_one_congestion_halve_the_window_once() {
-        let mut window = RenewalWindow::new(1_024);
+        let mut window = RenewalWindow::new(8, 1_024);
         record(&mut window, [1_000, 3_000], false);
         record(&mut window, [1_500, 3_500], false);
         assert_eq!(window.size(), 512);
@@ -139,7 +139,7 @@ mod tests {
 
     #[test]
     fn neither_a_slow_response_nor_a_quick_error_shrinks_the_window() {
-        let mut window = RenewalWindow::new(1_024);
+        let mut window = RenewalWindow::new(8, 1_024);
         record(&mut window, [1_000, 2_900], true);
         record(&mut window, [3_000, 3_001], false);
 
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn the_window_grows_quickly_only_while_responses_are_fast() {
-        let mut window = RenewalWindow::new(1_024);
+        let mut window = RenewalWindow::new(8, 1_024);
         record(&mut window, [1_000, 3_000], false);
 
         (0..512).for_each(|_| record(&mut window, [3_000, 4_000], true));
