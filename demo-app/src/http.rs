@@ -20,8 +20,7 @@ use tokio::net::UnixStream;
 const MAX_RESPONSE_BYTES: usize = 4 << 20;
 const MAX_IDLE_CONNECTIONS: usize = 64;
 /// A connection that has been idle for longer than this is not reused. The server might close it
-/// just as a request arrives, which would leave the outcome unknown. A sidecar closes idle
-/// connections after 75 s.
+/// just as a request arrives, which would leave the outcome unknown.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(5);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 

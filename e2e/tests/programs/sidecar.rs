@@ -8,6 +8,7 @@ mod faults;
 mod host_names;
 mod hostile_servers;
 mod memory_limit;
+mod node_fetch;
 mod openapi;
 mod pressure;
 mod private;

@@ -2,7 +2,8 @@
 //!
 //! A request is *open* while it waits for something that its caller can cancel, or streams events.
 //! Open requests cannot take all connections. Some are kept for the calls that renew or end leases,
-//! so that finished work is never refused, and some for finding out who holds the keys.
+//! so that finished work is never refused, and some for finding out who holds the keys. Idle
+//! connections may use these reserves, because a new connection evicts one of them.
 
 use std::{cell::Cell, rc::Rc, sync::Arc, time::Duration};
 
@@ -15,12 +16,10 @@ use tokio::{
 use super::{error::ApiError, route::ApiVerb};
 
 /// The maximum number of waiting acquires and streams. A low file limit reduces it, and the next
-/// three numbers too. With the engine's default limits, it must fit the chart's memory limit.
+/// two numbers too. With the engine's default limits, it must fit the chart's memory limit.
 const MAX_LOCK_REQUESTS: usize = 12_288;
 /// The size of each of the two reserves of connections.
 const MAX_RESERVE: usize = 512;
-/// The maximum number of connections that are waiting for a request.
-const MAX_IDLE_CONNECTIONS: usize = 1_024;
 /// The number of file descriptors kept for backends, policies and the admin server.
 const MAX_OTHER_DESCRIPTORS: usize = 2_048;
 /// The fewest of them, unless that is more than half of the file limit.
@@ -40,7 +39,6 @@ const LARGE_RESPONSE_WAIT: Duration = Duration::from_secs(2);
 #[derive(Debug)]
 pub(super) struct ApiLimits {
     pub(super) max_connections: usize,
-    pub(super) max_idle_connections: usize,
     reserve: usize,
     open_requests: Rc<Cell<usize>>,
     large_responses: Arc<Semaphore>,
@@ -81,7 +79,6 @@ impl ApiLimits {
 
         Self {
             max_connections,
-            max_idle_connections: MAX_IDLE_CONNECTIONS.min(max_connections.div_ceil(2)),
             reserve: MAX_RESERVE.min(max_connections / 16),
             open_requests: Rc::default(),
             large_responses: Arc::new(Semaphore::new(MAX_LARGE_RESPONSES)),
@@ -144,18 +141,14 @@ mod tests {
     #[test]
     fn the_limits_follow_the_file_limit() {
         for (files, expected) in [
-            (1 << 20, (13_312, 12_288, 1_024)),
-            (1_024, (768, 672, 384)),
-            (64, (32, 28, 16)),
-            (2, (1, 1, 1)),
-            (0, (1, 1, 1)),
+            (1 << 20, (13_312, 12_288)),
+            (1_024, (768, 672)),
+            (64, (32, 28)),
+            (2, (1, 1)),
+            (0, (1, 1)),
         ] {
             let limits = ApiLimits::new(files);
-            let actual = (
-                limits.max_connections,
-                limits.max_lock_requests(),
-                limits.max_idle_connections,
-            );
+            let actual = (limits.max_connections, limits.max_lock_requests());
             assert_eq!(actual, expected, "{files} files");
         }
     }

@@ -1,7 +1,7 @@
 //! Resource limits of the API. Everything is bounded, and reaching a limit must not lock out other
 //! callers (invariant: Bounded resources).
 
-use std::{net::TcpStream, time::Duration};
+use std::time::Duration;
 
 use pawl_fixtures::sidecar::{
     DEFAULT_POLICY, TestSidecar,
@@ -17,12 +17,6 @@ fn resident_bytes(sidecar: &TestSidecar) -> usize {
     let statm = std::fs::read_to_string(format!("/proc/{}/statm", sidecar.process.id())).unwrap();
     let resident_pages: usize = statm.split(' ').nth(1).unwrap().parse().unwrap();
     resident_pages * PAGE_BYTES
-}
-
-fn open_file_count(sidecar: &TestSidecar) -> usize {
-    std::fs::read_dir(format!("/proc/{}/fd", sidecar.process.id()))
-        .unwrap()
-        .count()
 }
 
 /// Raises this process's limit of open files, because each connection that a test opens needs a
@@ -46,72 +40,71 @@ fn raise_file_limit(count: u64) {
     .unwrap();
 }
 
+/// Node.js's `fetch` opens all of its connections before it sends a request, and reuses them.
 #[test]
-fn oldest_idle_connections_are_closed_to_make_room() {
+fn two_thousand_callers_lock_and_release_their_keys_at_once() {
     raise_file_limit(8_192);
     let sidecar = TestSidecar::start();
-    let mut first = sidecar.connect();
-    let idle: Vec<TcpStream> = (0..5_000)
-        .map(|_| TcpStream::connect(sidecar.address).unwrap())
-        .collect();
+    let mut callers: Vec<_> = (0..2_000).map(|_| sidecar.connect()).collect();
 
-    assert_eq!(sidecar.call("GET", "/v1/locks/p", "").status, 200);
-    sidecar.eventually("idle connections are closed", |sidecar| {
-        open_file_count(sidecar) < 1_200
-    });
+    for (number, caller) in callers.iter_mut().enumerate() {
+        let path = format!("/v1/locks/p/{number}");
+        // A debug build on a busy machine cannot renew this many leases within the default ttl.
+        caller.send(format_request("POST", &path, "", r#"{"ttl":"5m"}"#));
+    }
+    let grants = callers
+        .iter_mut()
+        .map(|caller| caller.read_response().json());
+    let grants: Vec<_> = grants.collect();
 
-    let closed = idle.iter().take(3_000).filter(|socket| {
-        socket
-            .set_read_timeout(Some(Duration::from_secs(5)))
-            .unwrap();
-        matches!(std::io::Read::read(&mut &**socket, &mut [0]), Ok(0))
-    });
-    assert_eq!(
-        closed.count(),
-        3_000,
-        "the oldest connections are closed first"
-    );
-
-    // The newest connection is still open, and gets a response.
-    let newest = idle.last().unwrap();
-    std::io::Write::write_all(
-        &mut &*newest,
-        format_request("GET", "/v1/locks/p", "", "").as_bytes(),
-    )
-    .unwrap();
-    newest
-        .set_read_timeout(Some(Duration::from_secs(5)))
-        .unwrap();
-    assert!(std::io::Read::read(&mut &*newest, &mut [0; 9]).unwrap() > 0);
-
-    // The first connection was the oldest of all, so it has been closed too.
-    first.assert_closed();
+    for (caller, grant) in callers.iter_mut().zip(grants) {
+        let lease = format!("/v1/leases/{}", grant["leaseId"].as_str().unwrap());
+        caller.send(format_request("DELETE", &lease, "", ""));
+    }
+    for caller in &mut callers {
+        assert_eq!(caller.read_response().status, 204);
+    }
 }
 
+/// This file limit allows 32 connections.
 #[test]
-fn waiting_connection_is_not_closed_to_make_room() {
-    let sidecar = TestSidecar::start_with(&[("p", DEFAULT_POLICY)], |_| ());
-    sidecar.acquire("p/k", "");
-    let mut waiting = sidecar.connect();
-    waiting.send(format_request(
-        "POST",
-        "/v1/locks/p/k",
-        "",
-        "{\"wait\":\"1m\"}",
-    ));
-    sidecar.eventually("the caller is queued", |sidecar| {
-        sidecar.waiter_count("p") == 1
-    });
+fn only_the_oldest_idle_connections_are_closed_to_make_room() {
+    let mut sidecar = start_with_file_limit("64:64");
+    let version = format_request("GET", "/v1/version", "", "");
+    let connect_and_call = |bytes: &str| {
+        let mut connection = sidecar.connect();
+        assert_eq!(connection.send(bytes).read_response().status, 200);
+        connection
+    };
 
-    let idle: Vec<TcpStream> = (0..1_500)
-        .map(|_| TcpStream::connect(sidecar.address).unwrap())
-        .collect();
-    sidecar.eventually("idle connections are closed", |sidecar| {
-        open_file_count(sidecar) < 1_200
-    });
+    let accept = "Accept: text/event-stream\r\n";
+    let acquire = format_request("POST", "/v1/locks/p/k", accept, r#"{"wait":"1m"}"#);
+    let holder = connect_and_call(&acquire);
+    let mut waiter = connect_and_call(&acquire);
 
-    assert_eq!(sidecar.waiter_count("p"), 1);
-    drop(idle);
+    // Half a head that arrives with the previous request has no timeout, so it must count as idle.
+    let mut idle = vec![connect_and_call(&format!("{version}GET /v1/ver"))];
+    idle.extend((1..30).map(|_| connect_and_call(&version)));
+    assert!(idle[0].is_silent_for(Duration::from_millis(50)));
+
+    let _new = [(); 3].map(|()| connect_and_call(&version));
+    let (evicted, kept) = idle.split_at_mut(3);
+    evicted.iter_mut().for_each(RawConnection::assert_closed);
+    for connection in kept {
+        assert_eq!(connection.send(&version).read_response().status, 200);
+    }
+
+    drop(holder);
+    waiter.read_until(b"event: granted");
+
+    // The first eviction is logged, and those that follow it at once are not.
+    let warning = sidecar.wait_for_log("closing idle connections");
+    assert!(
+        warning.contains("WARN") && warning.contains("limit=32"),
+        "{warning}"
+    );
+    let log = sidecar.kill_and_read_log().join("\n");
+    assert!(!log.contains("closing idle connections"), "{log}");
 }
 
 #[test]

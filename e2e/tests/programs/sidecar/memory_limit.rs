@@ -21,7 +21,7 @@ const MAX_WAITERS: usize = 10_000;
 const MAX_LEASES: usize = 40_000;
 /// The limits in `sidecar/src/api/limits.rs`.
 const MAX_STREAMS: usize = 12_288;
-const MAX_IDLE_CONNECTIONS: usize = 1_024;
+const MAX_CONNECTIONS: usize = 13_312;
 const CONNECTIONS: usize = 16;
 
 /// Returns a key of nearly the greatest length.
@@ -41,7 +41,7 @@ fn open_streams(socket: &Path, keys: &[String], expected: &str) -> Vec<RawConnec
         connection
     };
 
-    // Connections whose request has not been read yet count as idle, which has a limit too.
+    // Connections whose request has not been read yet count as idle, and can be evicted.
     let mut streams = Vec::new();
     for batch in keys.chunks(128) {
         let sent: Vec<_> = batch.iter().map(send).collect();
@@ -115,7 +115,9 @@ async fn callers_get_429_before_the_kernel_kills_the_sidecar() {
     acquire_all(&sidecar, holder_count..MAX_LEASES).await;
     let _waiters = open_streams(&socket, &keys(1..MAX_WAITERS), "event: queued");
     let _last_holder = open_streams(&socket, &keys(0..1), "event: granted");
-    let _idle = open_streams(&socket, &keys(0..MAX_IDLE_CONNECTIONS), "limit_reached");
+    // Idle connections take all that are left, and then evict each other.
+    let idle_count = 2 * (MAX_CONNECTIONS - MAX_STREAMS);
+    let _idle = open_streams(&socket, &keys(0..idle_count), "limit_reached");
 
     let renewals = async || metric(&sidecar, "pawl_lease_renewals_total").await;
     let renewed_before = renewals().await;
