@@ -921,7 +921,7 @@ components:
       description: |
         Server-sent events; this is one of them. `data` is JSON: of `queued` `{"position"}`, of `granted` the grant, of `renewed` and
         `uncertain` `{"expiresInMs","validUntil"}`, of `lost` `{"reason","detail"}`, of `released` `{}`, of `failing` and `failed` a
-        problem. A comment comes every 15 s at least.
+        problem. An event or a comment comes at least every 4 s, except after the grant with `"events":"last"`.
 
     Problem:
       type: object

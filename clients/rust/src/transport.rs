@@ -10,7 +10,7 @@ use crate::http::HttpTransport;
 use crate::request::AcquireRequest;
 use crate::testing::MemorySidecar;
 
-/// The sidecar writes to a waiting stream at least every 15 s.
+/// The sidecar writes to a waiting stream at least every 4 s, unless it is stalled.
 const MAX_SILENCE: Duration = Duration::from_secs(20);
 
 /// The terms of a lease. It does not implement `Debug`, because the lease id is a secret.

@@ -141,6 +141,29 @@ fn queue_position_is_sent_immediately_and_whenever_it_changes() {
     assert!(next["fencingToken"].as_u64() > grant["fencingToken"].as_u64());
 }
 
+/// httpx gives up after 5 s without a byte. With this ttl, no renewal is due meanwhile.
+#[test]
+fn neither_a_waiting_nor_a_holding_stream_is_silent_for_5_seconds() {
+    let sidecar = TestSidecar::start();
+    let body = r#"{"wait":"1m","ttl":"5m"}"#;
+
+    let mut streams = ["granted", "queued"].map(|first_event| {
+        let mut connection = open_stream(&sidecar, "/v1/locks/p/k", body);
+        assert_eq!(read_event_name(&mut connection), first_event);
+        (first_event, connection)
+    });
+
+    std::thread::scope(|scope| {
+        for (first_event, connection) in &mut streams {
+            scope.spawn(move || {
+                let is_silent = connection.is_silent_for(Duration::from_secs(5));
+                assert!(!is_silent, "after {first_event}");
+                assert_eq!(connection.read_until(b"\n\n"), "3\r\n:\n\n");
+            });
+        }
+    });
+}
+
 #[test]
 fn closing_a_waiting_stream_removes_its_waiter() {
     let sidecar = TestSidecar::start();

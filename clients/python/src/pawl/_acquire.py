@@ -11,7 +11,7 @@ from ._lease import LeaseState, is_margin_valid
 from ._request import AcquireRequest
 from ._transport import Ended, Granted, Refused, Stream, Transport, Waiting, poll_timeout
 
-# The sidecar writes to a waiting stream at least every 15 s.
+# The sidecar writes to a waiting stream at least every 4 s, unless it is stalled.
 MAX_SILENCE = 20.0
 INITIAL_RETRY_DELAY = 0.05
 MAX_RETRY_DELAY = 1.0

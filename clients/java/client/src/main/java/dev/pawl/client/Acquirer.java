@@ -10,7 +10,7 @@ import java.util.concurrent.CompletableFuture;
 final class Acquirer {
   private static final System.Logger LOG = System.getLogger(Acquirer.class.getName());
 
-  /** The sidecar writes to a waiting stream at least every 15 s. */
+  /** The sidecar writes to a waiting stream at least every 4 s, unless it is stalled. */
   private static final Duration MAX_SILENCE = Duration.ofSeconds(20);
 
   private static final Duration INITIAL_RETRY_DELAY = Duration.ofMillis(50);
