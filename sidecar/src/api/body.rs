@@ -11,7 +11,7 @@ const MAX_EXCERPT_BYTES: usize = 256;
 /// Why a request body is invalid.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum BodyError {
-    /// The `Content-Type` does not declare JSON in UTF-8.
+    /// The `Content-Type` does not declare JSON.
     #[error(
         "the body's Content-Type is not application/json; with curl, add -H 'Content-Type: application/json'"
     )]
@@ -84,6 +84,9 @@ pub(super) fn parse_without<T: DeserializeOwned + Default>(
         }
         Ok(Value::Null) => Ok(T::default()),
         Ok(_) => Err(BodyError::NotAnObject),
+        Err(error) if str::from_utf8(bytes).is_err() => Err(BodyError::NotJson(format!(
+            "the body is not UTF-8 ({error}); encode it as UTF-8, whatever its charset says"
+        ))),
         Err(error) => Err(BodyError::NotJson(error.to_string())),
     }
 }
@@ -158,19 +161,10 @@ fn example(field: &str) -> &'static str {
     }
 }
 
+/// Ignores the parameters, because JSON is always UTF-8 and has no `charset` (RFC 8259, 8.1, 11).
 fn is_json(content_type: &[u8]) -> bool {
-    let content_type = content_type.to_ascii_lowercase();
-    let mut parts = content_type
-        .split(|byte| *byte == b';')
-        .map(<[u8]>::trim_ascii);
-    let is_utf8 = |parameter: &[u8]| {
-        matches!(
-            parameter.strip_prefix(b"charset="),
-            None | Some(b"utf-8" | b"\"utf-8\"")
-        )
-    };
-
-    parts.next() == Some(b"application/json") && parts.all(is_utf8)
+    let media_type = content_type.split(|byte| *byte == b';').next();
+    media_type.is_some_and(|name| name.trim_ascii().eq_ignore_ascii_case(b"application/json"))
 }
 
 #[cfg(test)]

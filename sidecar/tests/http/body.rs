@@ -37,7 +37,7 @@ fn missing_or_unsupported_content_type_is_415() {
         "Content-Type: text/plain\r\n",
         "Content-Type: application/x-www-form-urlencoded\r\n",
         "Content-Type: application/jsonp\r\n",
-        "Content-Type: application/json; charset=latin1\r\n",
+        "Content-Type: text/plain; charset=application/json\r\n",
         "Content-Type: application/json\r\nContent-Encoding: gzip\r\n",
     ] {
         let response = send_body(&sidecar, line, b"{}");
@@ -63,6 +63,25 @@ fn missing_or_unsupported_content_type_is_415() {
         matches!(sidecar.call("POST", PATH, "").status, 200 | 423),
         "an empty body needs no content type"
     );
+}
+
+/// Some clients declare ISO-8859-1 by default, whatever the body is.
+#[test]
+fn a_body_is_read_as_utf_8_whatever_its_charset() {
+    let sidecar = TestSidecar::start();
+    for charset in ["ISO-8859-1", "latin1", "us-ascii", "utf8", "\"UTF-16\""] {
+        let line = format!("Content-Type: application/json; charset={charset}\r\n");
+        let grant = send_body(&sidecar, &line, r#"{"owner":"Zoë"}"#.as_bytes());
+        assert_eq!(grant.status, 200, "{charset}");
+
+        let lease = format!("/v1/leases/{}", grant.json()["leaseId"].as_str().unwrap());
+        assert_eq!(sidecar.call("GET", &lease, "").json()["owner"], "Zoë");
+        assert_eq!(sidecar.call("DELETE", &lease, "").status, 204);
+
+        let refusal = send_body(&sidecar, &line, b"{\"owner\":\"Zo\xeb\"}");
+        assert_eq!(refusal.problem_code(), "invalid_json");
+        assert!(refusal.body.contains("not UTF-8"), "{refusal:?}");
+    }
 }
 
 #[test]
