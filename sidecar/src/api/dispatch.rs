@@ -23,10 +23,10 @@ const VERSION_BODY: &str = concat!(r#"{"version":""#, env!("CARGO_PKG_VERSION"),
 pub(super) async fn handle(
     api: &Rc<ApiState>,
     request: http::Request<Incoming>,
-    port: Option<u16>,
+    accepts_any_host: bool,
 ) -> (Result<NextStep, ApiError>, OptionalTrace) {
     let (head, body) = request.into_parts();
-    let request = match Request::read(&head, body, port).await {
+    let request = match Request::read(&head, body, accepts_any_host).await {
         Ok(request) => request,
         Err(error) => return (Err(error.into()), OptionalTrace::default()),
     };

@@ -187,7 +187,7 @@ impl Listener {
     }
 
     /// Returns the TCP port, or `None` for a Unix socket.
-    pub(crate) fn port(&self) -> Option<u16> {
+    fn port(&self) -> Option<u16> {
         match self {
             Self::Tcp { address, .. } => Some(address.port()),
             Self::Unix { .. } => None,

@@ -189,7 +189,13 @@ fn missing_duplicate_and_foreign_hosts_are_rejected() {
     for foreign in [
         "example.com".to_owned(),
         format!("example.com:{port}"),
-        "localhost:1".into(),
+        "example.com:8080".into(),
+        "localhost.example.com:8080".into(),
+        "127.0.0.1.example.com".into(),
+        "localhost:8080.example.com".into(),
+        "localhost:example.com:8080".into(),
+        "[::1].example.com".into(),
+        "0.0.0.0:8080".into(),
         format!("10.0.0.1:{port}"),
     ] {
         assert_eq!(
@@ -204,6 +210,12 @@ fn missing_duplicate_and_foreign_hosts_are_rejected() {
         format!("localhost:{port}"),
         format!("127.0.0.1:{port}"),
         format!("[::1]:{port}"),
+        "[::1]".into(),
+        // `kubectl port-forward 8080:4600` passes on the port that its caller has used.
+        "localhost:8080".into(),
+        "127.0.0.1:8080".into(),
+        "127.0.0.2:8080".into(),
+        "[::1]:8080".into(),
     ] {
         let bytes = format!("GET /v1/locks/p HTTP/1.1\r\nHost: {allowed_host}\r\n\r\n");
         assert_eq!(
