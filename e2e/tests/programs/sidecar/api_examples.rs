@@ -1,10 +1,24 @@
-//! Runs every example command in `docs/api.md`, and compares its output with the documented one.
+//! Runs every example in `docs/api.md`, and compares a command's output with the documented one.
 
-use std::{path::Path, process::Command};
+use std::{
+    path::Path,
+    process::{Command, Stdio},
+    time::Duration,
+};
 
-use pawl_fixtures::sidecar::{DEFAULT_POLICY, TestSidecar, normalize_json};
+use pawl_fixtures::{
+    cli::TestProcess,
+    sidecar::{DEFAULT_POLICY, TestSidecar, normalize_json},
+};
 use serde_json::Value;
 
+use super::openapi::install_from_pypi;
+use crate::pages::code_block;
+
+/// The pinned version of httpx.
+const HTTPX_VERSION: &str = "0.29.0";
+/// Longer than the 5 s after which httpx gives up on a silent response.
+const LONG_WAIT: Duration = Duration::from_secs(6);
 /// Printed after each command, to separate the outputs.
 const SEPARATOR: &str = "=== next ===";
 
@@ -83,4 +97,39 @@ fn examples_in_the_api_reference_match_the_real_output() {
     }
     // The last separator is followed by an empty part.
     assert_eq!(actual.len(), examples.len() + 1);
+}
+
+#[test]
+#[ignore = "downloads httpx"]
+fn the_example_with_httpx_waits_holds_the_key_while_it_works_and_releases_it() {
+    let python = install_from_pypi("httpx", HTTPX_VERSION).with_file_name("python");
+    // With a lock delay, only a release frees the key at once, and a closed stream does not.
+    let policy = DEFAULT_POLICY.replace("maxTtl: 5m", "maxTtl: 5m, lockDelay: 30s");
+    let sidecar = TestSidecar::start_with(&[("payments", &policy)], |_| ());
+    let first = sidecar.acquire("payments/account/42", "");
+
+    // The work lasts until standard input is closed.
+    let work = "import sys\ndef charge(token): print(f'token {token}.'); sys.stdin.read()\n";
+    let script = work.to_owned() + &code_block("docs/api.md", "import httpx");
+    let mut example = TestProcess::start(
+        Command::new(python)
+            .args(["-Buc", &script])
+            .env("PAWL_URL", format!("http://{}", sidecar.address))
+            .stdin(Stdio::piped()),
+    );
+
+    sidecar.eventually("it waits", |sidecar| sidecar.waiter_count("-") == 1);
+    std::thread::sleep(LONG_WAIT);
+    assert_eq!(example.output(), "");
+
+    let lease = format!("/v1/leases/{}", first["leaseId"].as_str().unwrap());
+    assert_eq!(sidecar.call("DELETE", &lease, "").status, 204);
+    example.wait_for_output(".");
+    let refusal = sidecar.call("POST", "/v1/locks/-/account/42", "").json();
+    assert_eq!(refusal["reason"], "held");
+
+    drop(example.child.stdin.take());
+    let token = &refusal["holder"]["fencingToken"];
+    example.assert_exit_with(0, &format!("token {token}."));
+    sidecar.acquire("payments/account/42", "");
 }

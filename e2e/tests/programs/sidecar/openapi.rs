@@ -157,7 +157,7 @@ fn generate_client(language: &str, options: &str, directory: &Path) {
 
 /// Installs a package into a virtual environment under `target/` if necessary, and returns the path
 /// of the program that has its name.
-fn install_from_pypi(package: &str, version: &str) -> PathBuf {
+pub(super) fn install_from_pypi(package: &str, version: &str) -> PathBuf {
     static INSTALLATION: Mutex<()> = Mutex::new(());
     let _one_at_a_time = INSTALLATION.lock();
 
