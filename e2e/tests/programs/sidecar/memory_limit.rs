@@ -1,6 +1,6 @@
 //! Tests that the sidecar's default limits fit into the chart's default memory limit.
 
-use std::{ops::Range, path::Path, time::Duration};
+use std::{io, ops::Range, path::Path, time::Duration};
 
 use futures::future::join_all;
 use pawl_e2e::{
@@ -8,10 +8,15 @@ use pawl_e2e::{
     server::{etcd::EtcdServer, proxy::TcpProxy},
     sidecar::{SidecarProcess, requests::metric},
 };
-use pawl_fixtures::sidecar::raw::{RawConnection, format_request};
+use pawl_fixtures::sidecar::{TEST_TIMEOUT, raw::format_request};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use serde_json::json;
-use tokio::time::sleep;
+use tokio::{
+    io::{AsyncBufReadExt, AsyncWriteExt, BufReader, copy_buf, sink},
+    net::UnixStream,
+    task::JoinSet,
+    time::{sleep, timeout},
+};
 
 /// The limit in `charts/pawl/values.yaml`.
 const MEMORY_LIMIT: u64 = 640 << 20;
@@ -29,33 +34,40 @@ fn long_key(number: usize) -> String {
     format!("{number:0>250}")
 }
 
-/// Requests a stream for each key, and checks that its first event or its problem has `expected`.
-fn open_streams(socket: &Path, keys: &[String], expected: &str) -> Vec<RawConnection> {
-    let send = |key: &String| {
-        let path = SidecarProcess::lock_path(key);
-        let accept = "Accept: text/event-stream\r\n";
-        let request = format_request("POST", &path, accept, r#"{"wait":"10m"}"#);
+/// Requests a stream, and checks that its first event or its problem has `expected`.
+async fn open_stream(socket: &Path, key: &str, expected: &str) -> BufReader<UnixStream> {
+    let path = SidecarProcess::lock_path(key);
+    let accept = "Accept: text/event-stream\r\n";
+    let request = format_request("POST", &path, accept, r#"{"wait":"10m"}"#);
 
-        let mut connection = RawConnection::connect_unix(socket);
-        connection.send(request);
-        connection
-    };
+    loop {
+        let mut connection = BufReader::new(UnixStream::connect(socket).await.unwrap());
+        connection.write_all(request.as_bytes()).await.unwrap();
 
-    // Connections whose request has not been read yet count as idle, and can be evicted.
-    let mut streams = Vec::new();
-    for batch in keys.chunks(128) {
-        let sent: Vec<_> = batch.iter().map(send).collect();
-        for (key, mut connection) in batch.iter().zip(sent) {
-            let mut response = connection.read_until(b"}");
-            while response.contains("overloaded") {
-                connection = send(key);
-                response = connection.read_until(b"}");
-            }
+        let mut response = Vec::new();
+        let read = connection.read_until(b'}', &mut response);
+        timeout(TEST_TIMEOUT, read).await.unwrap().unwrap();
+
+        let response = String::from_utf8(response).unwrap();
+        if !response.contains("overloaded") {
             assert!(response.contains(expected), "{response}");
-            streams.push(connection);
+            return connection;
         }
     }
-    streams
+}
+
+/// Opens a stream for each key, and reads them until the result is dropped. The kernel charges
+/// unread events to the sidecar, so the peak would otherwise grow with the duration of the test.
+async fn open_streams(socket: &Path, keys: &[String], expected: &str) -> JoinSet<io::Result<u64>> {
+    // Connections whose request has not been read yet count as idle, and can be evicted.
+    let mut readers = JoinSet::new();
+    for batch in keys.chunks(128) {
+        let opened = batch.iter().map(|key| open_stream(socket, key, expected));
+        for mut stream in join_all(opened).await {
+            readers.spawn(async move { copy_buf(&mut stream, &mut sink()).await });
+        }
+    }
+    readers
 }
 
 /// Acquires the keys with these numbers, without streams.
@@ -76,7 +88,7 @@ async fn acquire_all(sidecar: &SidecarProcess, numbers: Range<usize>) {
 
 /// All limits are reached at once, with long keys and as many streams as possible. Then the
 /// backend's connection is cut. The backend is etcd, whose leases are larger than those on Redis
-/// and Postgres. Opening streams blocks this thread, so the proxy needs another.
+/// and Postgres. Reading the streams must not delay the proxy, so there are several threads.
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "fills a sidecar with 40,000 leases and 12,288 streams"]
 async fn callers_get_429_before_the_kernel_kills_the_sidecar() {
@@ -111,13 +123,13 @@ async fn callers_get_429_before_the_kernel_kills_the_sidecar() {
     // Nothing is admitted once one limit is reached, so leave room for a last lease.
     let keys = |numbers: Range<usize>| numbers.map(long_key).collect::<Vec<_>>();
     let holder_count = MAX_STREAMS - MAX_WAITERS;
-    let _holders = open_streams(&socket, &keys(1..holder_count), "event: granted");
+    let _holders = open_streams(&socket, &keys(1..holder_count), "event: granted").await;
     acquire_all(&sidecar, holder_count..MAX_LEASES).await;
-    let _waiters = open_streams(&socket, &keys(1..MAX_WAITERS), "event: queued");
-    let _last_holder = open_streams(&socket, &keys(0..1), "event: granted");
+    let _waiters = open_streams(&socket, &keys(1..MAX_WAITERS), "event: queued").await;
+    let _last_holder = open_streams(&socket, &keys(0..1), "event: granted").await;
     // Idle connections take all that are left, and then evict each other.
     let idle_count = 2 * (MAX_CONNECTIONS - MAX_STREAMS);
-    let _idle = open_streams(&socket, &keys(0..idle_count), "limit_reached");
+    let _idle = open_streams(&socket, &keys(0..idle_count), "limit_reached").await;
 
     let renewals = async || metric(&sidecar, "pawl_lease_renewals_total").await;
     let renewed_before = renewals().await;
