@@ -20,14 +20,14 @@ repos:
         entry: scripts/lint-links
         language: system
         pass_filenames: false
-      - id: lint-text
-        name: phrases, spelling, YAML, workflows and shell scripts
-        entry: scripts/lint-text
+      - id: lint-shell-yaml-spelling
+        name: spelling, YAML, workflows and shell scripts
+        entry: scripts/lint-shell-yaml-spelling
         language: system
         pass_filenames: false
-      - id: lint-scripts
+      - id: lint-lua-sql
         name: Lua and SQL of the backends
-        entry: scripts/lint-scripts
+        entry: scripts/lint-lua-sql
         language: system
         files: \.(lua|sql)$
         pass_filenames: false
