@@ -87,7 +87,7 @@ pub static UNDO_GRANT: LazyLock<Script> = script!(
     include_str!("scripts/floors.lua"),
     include_str!("scripts/prelude.lua"),
     include_str!("scripts/common.lua"),
-    include_str!("scripts/take_back.lua")
+    include_str!("scripts/undo_grant.lua")
 );
 
 /// Assigns a larger token to a hold, so that Redlock nodes can agree on one.
@@ -96,7 +96,7 @@ pub static RAISE_TOKEN: LazyLock<Script> = script!(
     include_str!("scripts/floors.lua"),
     include_str!("scripts/prelude.lua"),
     include_str!("scripts/common.lua"),
-    include_str!("scripts/raise.lua")
+    include_str!("scripts/raise_token.lua")
 );
 
 /// Copies a confirmed hold to a Redlock node that lacks it.
@@ -114,7 +114,7 @@ pub static RELEASE_WITH_MIN_HOLD: LazyLock<Script> = script!(
     include_str!("scripts/floors.lua"),
     include_str!("scripts/prelude.lua"),
     include_str!("scripts/common.lua"),
-    include_str!("scripts/rest.lua")
+    include_str!("scripts/release_with_min_hold.lua")
 );
 
 /// Reads a key's mark.
