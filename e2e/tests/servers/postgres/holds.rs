@@ -320,7 +320,9 @@ async fn concurrent_callers_share_statements() {
     let count_statements = || {
         let log = server.log();
         let executed = log.lines().filter(|line| line.contains("execute"));
-        executed.filter(|line| !line.contains("show_holds")).count()
+        executed
+            .filter(|line| !line.contains("mirror_holds"))
+            .count()
     };
 
     for mode in MODES {
