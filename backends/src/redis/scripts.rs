@@ -43,8 +43,8 @@ macro_rules! script {
 /// Tries to acquire a hold, and queues the attempt if it is refused and wants to wait.
 pub static ACQUIRE: LazyLock<Script> = script!(
     "#!lua\n",
-    include_str!("scripts/floors.lua"),
     include_str!("scripts/prelude.lua"),
+    include_str!("scripts/clock.lua"),
     include_str!("scripts/acquire_free.lua"),
     include_str!("scripts/common.lua"),
     include_str!("scripts/queue.lua"),
@@ -54,9 +54,9 @@ pub static ACQUIRE: LazyLock<Script> = script!(
 /// Releases a hold, and optionally tries the next attempt in the same step.
 pub static RELEASE: LazyLock<Script> = script!(
     "#!lua flags=allow-oom\n",
-    include_str!("scripts/floors.lua"),
-    include_str!("scripts/release_free.lua"),
     include_str!("scripts/prelude.lua"),
+    include_str!("scripts/release_free.lua"),
+    include_str!("scripts/clock.lua"),
     include_str!("scripts/common.lua"),
     include_str!("scripts/queue.lua"),
     include_str!("scripts/release.lua")
@@ -65,8 +65,8 @@ pub static RELEASE: LazyLock<Script> = script!(
 /// Extends one or more holds.
 pub static RENEW: LazyLock<Script> = script!(
     "#!lua flags=allow-oom\n",
-    include_str!("scripts/floors.lua"),
     include_str!("scripts/prelude.lua"),
+    include_str!("scripts/clock.lua"),
     include_str!("scripts/common.lua"),
     include_str!("scripts/renew.lua")
 );
@@ -74,8 +74,8 @@ pub static RENEW: LazyLock<Script> = script!(
 /// Removes an attempt's hold or queue entry, and leaves a tombstone.
 pub static ABANDON: LazyLock<Script> = script!(
     "#!lua flags=allow-oom\n",
-    include_str!("scripts/floors.lua"),
     include_str!("scripts/prelude.lua"),
+    include_str!("scripts/clock.lua"),
     include_str!("scripts/common.lua"),
     include_str!("scripts/queue.lua"),
     include_str!("scripts/abandon.lua")
@@ -84,8 +84,8 @@ pub static ABANDON: LazyLock<Script> = script!(
 /// Undoes a Redlock node's grant that did not reach a majority.
 pub static UNDO_GRANT: LazyLock<Script> = script!(
     "#!lua flags=allow-oom\n",
-    include_str!("scripts/floors.lua"),
     include_str!("scripts/prelude.lua"),
+    include_str!("scripts/clock.lua"),
     include_str!("scripts/common.lua"),
     include_str!("scripts/undo_grant.lua")
 );
@@ -93,8 +93,8 @@ pub static UNDO_GRANT: LazyLock<Script> = script!(
 /// Assigns a larger token to a hold, so that Redlock nodes can agree on one.
 pub static RAISE_TOKEN: LazyLock<Script> = script!(
     "#!lua flags=allow-oom\n",
-    include_str!("scripts/floors.lua"),
     include_str!("scripts/prelude.lua"),
+    include_str!("scripts/clock.lua"),
     include_str!("scripts/common.lua"),
     include_str!("scripts/raise_token.lua")
 );
@@ -102,8 +102,8 @@ pub static RAISE_TOKEN: LazyLock<Script> = script!(
 /// Copies a confirmed hold to a Redlock node that lacks it.
 pub static REPAIR: LazyLock<Script> = script!(
     "#!lua flags=allow-oom\n",
-    include_str!("scripts/floors.lua"),
     include_str!("scripts/prelude.lua"),
+    include_str!("scripts/clock.lua"),
     include_str!("scripts/common.lua"),
     include_str!("scripts/repair.lua")
 );
@@ -111,8 +111,8 @@ pub static REPAIR: LazyLock<Script> = script!(
 /// Releases a hold, but keeps its key closed for the remaining `minHold`.
 pub static RELEASE_WITH_MIN_HOLD: LazyLock<Script> = script!(
     "#!lua flags=allow-oom\n",
-    include_str!("scripts/floors.lua"),
     include_str!("scripts/prelude.lua"),
+    include_str!("scripts/clock.lua"),
     include_str!("scripts/common.lua"),
     include_str!("scripts/release_with_min_hold.lua")
 );
@@ -123,8 +123,8 @@ pub static RELEASE_WITH_MIN_HOLD: LazyLock<Script> = script!(
 /// mark could make a run start again, or be skipped.
 pub static READ_MARK: LazyLock<Script> = script!(
     "#!lua flags=allow-oom\n",
-    include_str!("scripts/floors.lua"),
     include_str!("scripts/prelude.lua"),
+    include_str!("scripts/clock.lua"),
     include_str!("scripts/common.lua"),
     include_str!("scripts/mark.lua"),
     include_str!("scripts/read_mark.lua")
@@ -133,8 +133,8 @@ pub static READ_MARK: LazyLock<Script> = script!(
 /// Adds an occurrence to a key's mark, or forgets the mark.
 pub static CHANGE_MARK: LazyLock<Script> = script!(
     "#!lua flags=allow-oom\n",
-    include_str!("scripts/floors.lua"),
     include_str!("scripts/prelude.lua"),
+    include_str!("scripts/clock.lua"),
     include_str!("scripts/common.lua"),
     include_str!("scripts/mark.lua"),
     include_str!("scripts/change_mark.lua")
@@ -143,8 +143,8 @@ pub static CHANGE_MARK: LazyLock<Script> = script!(
 /// Lists a key's holders and counts its waiters.
 pub static INSPECT: LazyLock<Script> = script!(
     "#!lua flags=no-writes\n",
-    include_str!("scripts/floors.lua"),
     include_str!("scripts/prelude.lua"),
+    include_str!("scripts/clock.lua"),
     include_str!("scripts/common.lua"),
     include_str!("scripts/inspect.lua")
 );
@@ -152,7 +152,7 @@ pub static INSPECT: LazyLock<Script> = script!(
 /// Runs every command that the other scripts use, to detect missing permissions.
 pub static PROBE: LazyLock<Script> = script!(
     "#!lua\n",
-    include_str!("scripts/floors.lua"),
     include_str!("scripts/prelude.lua"),
+    include_str!("scripts/clock.lua"),
     include_str!("scripts/probe.lua")
 );

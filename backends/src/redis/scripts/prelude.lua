@@ -1,5 +1,4 @@
--- The start of every script that operates on a lock. Only floors.lua and release_free.lua run
--- before it.
+-- The start of every script.
 --
 -- KEYS:    the lock's head and its entries, and last the scope's floors, if the server has them.
 -- ARGV[1]: keep_tokens, how long a head is kept after its last use if no floor covers its token.
@@ -42,7 +41,15 @@ local MAX_TOKEN = 8796093022207 -- 2^43 - 1
 -- How far a caller's clock may differ from the server's.
 local CLOCK_TOLERANCE = 60000
 
--- TIME returns seconds, and microseconds without leading zeros.
-local clock = call('TIME')
-local now_text = clock[1] .. string.sub('00000' .. clock[2], -6, -4)
-local now = now_text + 0
+-- The scope's floors. This is false in a Cluster and on a Redlock node. The name of a head ends
+-- with a brace, so it cannot be mistaken for them.
+local FLOORS = string.sub(KEYS[#KEYS], -2) == ':f' and KEYS[#KEYS]
+
+-- How long a head whose token a floor covers outlasts its holds and entries. This is longer than
+-- any lock delay.
+local KEEP_UNUSED = '900000'
+
+-- Returns the member of FLOORS that covers a head.
+local function floor_member(head)
+  return string.sub(redis.sha1hex(head), 1, 2)
+end

@@ -1,5 +1,6 @@
+
 -- The fast path of a release (compare acquire_free.lua): the hold is exclusive, and there are no
--- waiters and no next attempt. This needs no clock, so it runs before the prelude.
+-- waiters and no next attempt. This needs no clock, so it runs before clock.lua.
 local stored_head = redis.call('GET', KEYS[1])
 if stored_head and not ARGV[4] then
   local free_head, token, since, id =
@@ -15,4 +16,3 @@ if stored_head and not ARGV[4] then
     end
   end
 end
-
