@@ -5,9 +5,14 @@
 -- commands. It must write the same head as grant() and save_head() would.
 local stored_head = call('GET', HEAD)
 do
-  local last_token, ttl =
-    not stored_head and '0' or match(stored_head, '^pawl1 (%d+) %-$'), match(ARGV[2], '^. x (%d+)')
-  local token_text, token = ARGV[4] or now_text, ARGV[4] and ARGV[4] + 0 or now
+  local claim, _, proposed_token = unpack(ARGV, 2)
+
+  -- Each of these is nil unless the fast path applies.
+  local last_token = not stored_head and NO_TOKEN or match(stored_head, '^pawl1 (%d+) %-$')
+  local ttl = match(claim, '^. x (%d+)')
+
+  local token_text = proposed_token or now_text
+  local token = proposed_token and proposed_token + 0 or now
 
   if last_token and ttl
     and last_token + 0 < token and token <= MAX_TOKEN
@@ -15,11 +20,9 @@ do
     -- The floor changes only if the token is above it.
     and (not FLOORS or call('ZADD', FLOORS, 'GT', 'CH', token_text, floor_member(HEAD)) == 1)
   then
-    call(
-      'SET', HEAD,
-      'pawl1 ' .. token_text .. ' - ' .. now + ttl .. ' ' .. now_text .. ' - ' .. ARGV[2],
-      'PX', FLOORS and ttl + KEEP_UNUSED .. '' or keep_tokens
-    )
+    -- "pawl1 TOKEN MORE EXPIRY SINCE EXTRA CLAIM"
+    local head = 'pawl1 ' .. token_text .. ' - ' .. now + ttl .. ' ' .. now_text .. ' - ' .. claim
+    call('SET', HEAD, head, 'PX', FLOORS and ttl + KEEP_UNUSED .. '' or keep_tokens)
     return 'granted ' .. token_text .. ' ' .. last_token
   end
 end

@@ -1,12 +1,12 @@
 
 -- Adds an occurrence to the mark or forgets the mark, if the given hold is the exclusive hold.
 --
--- ARGV: keep_tokens, the hold's id, its GRANT, the lease's token, and how long a call can be in
---       flight. To add an occurrence, also its digest, how long to keep it, the maximum number of
---       occurrences, the owner and the occurrence's name.
+-- `max_delay` is how long a call can be in flight. A call that forgets the mark has only the first
+-- four arguments.
+--
 -- Returns "applied", or "ended" if the change was refused.
-local id, grant_token, lease_token, max_delay, new_digest, keep, max_occurrences, owner, occurrence =
-  unpack(ARGV, 2)
+local hold_id, grant_token, lease_token, max_delay = unpack(ARGV, 2, 5)
+local new_digest, keep, max_occurrences, owner, occurrence = unpack(ARGV, 6)
 
 load_head(call('GET', HEAD))
 local mark = load_mark()
@@ -17,7 +17,8 @@ local mark = load_mark()
 -- clock could block the mark for its whole life.
 local is_overtaken =
   mark and mark.token + 0 > lease_token + 0 and math.abs(now - mark.since) < max_delay + 0
-if is_overtaken or not (exclusive and exclusive.id == id and is_grant(exclusive, grant_token)) then
+local is_holder = exclusive and exclusive.id == hold_id and is_grant(exclusive, grant_token)
+if is_overtaken or not is_holder then
   -- An earlier copy of the request may have been applied while the hold was valid.
   return mark and mark.token == lease_token and 'applied' or 'ended'
 end

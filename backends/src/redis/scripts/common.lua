@@ -1,7 +1,15 @@
 
 -- The kinds of entries. None of these letters is a hexadecimal digit, so no id starts with one.
 local HOLD, QUEUED, TOMBSTONE = 'h', 'q', 't'
+-- The values of an entry's fields (see prelude.lua). The scripts only pass the other states on.
+local STATE_IN_USE, STATE_MAY_IDLE, STATE_MIN_HOLD = '0', '1', '4'
+local MODE_EXCLUSIVE, MODE_SHARED = 'x', 's'
+local NO_EXTRA = '-'
+
 local FORMAT = 'pawl1'
+local CLAIM_PATTERN = '(%d) ([xs]) (%d+) (%x+) (%x+) (.*)'
+local ENTRY_PATTERN = '^(%d+)%f[; ](%S*) (%d+) (%S+) ' .. CLAIM_PATTERN
+
 -- The maximum lock delay of a policy. An expired hold must be remembered for this long.
 local MAX_LOCK_DELAY = 600000
 -- The id given to a hold that was released before its minHold had passed. No call uses this id, and
@@ -21,10 +29,21 @@ end
 -- Fail before any write if the floors have another type.
 if FLOORS then call('ZCARD', FLOORS) end
 
+-- Parses a CLAIM into a new entry. The caller sets `kind`, `expiry` and `since` before storing it.
+local function parse_claim(claim)
+  local state, mode, ttl, id, channel, owner = match(claim, '^' .. CLAIM_PATTERN)
+  if not state then raise_format_error() end
+
+  return {
+    state = state, mode = mode, ttl = ttl, id = id, channel = channel, owner = owner,
+    extra = NO_EXTRA, additions = '',
+  }
+end
+
 -- Parses an ENTRY. `member` is its member in ENTRIES, if it is stored there.
 local function parse_entry(text, kind, member)
   local expiry, additions, since, extra, state, mode, ttl, id, channel, owner =
-    match(text or '', '^(%d+)%f[; ](%S*) (%d+) (%S+) (%d) ([xs]) (%d+) (%x+) (%x+) (.*)')
+    match(text or '', ENTRY_PATTERN)
   if not expiry then raise_format_error() end
 
   return {
@@ -41,11 +60,13 @@ local function load_head(head)
     match(head or 'pawl1 0 -', '^pawl1%f[; ](%S*) (%d+) ([+-]) ?(.*)')
   if not token then raise_format_error() end
 
-  is_changed, has_entries, exclusive, expired =
-    false, more == '+', nil, entry ~= '' and parse_entry(entry, HOLD)
+  is_changed = false
+  has_entries = more == '+'
+  exclusive = nil
+  expired = entry ~= '' and parse_entry(entry, HOLD)
 
   -- The stored hold counts as expired, unless it is exclusive and still has time left.
-  if expired and expired.mode == 'x' and expired.expiry > now then
+  if expired and expired.mode == MODE_EXCLUSIVE and expired.expiry > now then
     exclusive, expired = expired, nil
   end
   if expired and expired.id == MIN_HOLD_ID then expired = nil end
@@ -107,7 +128,7 @@ local function write_entry(entry)
     expiry .. entry.additions, entry.since, entry.extra, entry.state, entry.mode, entry.ttl,
     entry.id, entry.channel, entry.owner,
   }, ' ')
-  if entry.kind == HOLD and entry.mode == 'x' then
+  if entry.kind == HOLD and entry.mode == MODE_EXCLUSIVE then
     exclusive = entry
     return
   end
@@ -119,8 +140,11 @@ local function write_entry(entry)
     call('DEL', ENTRIES)
   end
 
+  -- Members are sorted by their bytes, so the time is padded to 13 digits.
   local time = string.sub('0000000000000' .. (entry.kind == QUEUED and entry.since or expiry), -13)
-  entry.member, has_entries = entry.kind .. time .. entry.id .. ' ' .. entry.text, true
+  entry.member = entry.kind .. time .. entry.id .. ' ' .. entry.text
+  has_entries = true
+
   -- The FORMAT member keeps the set from disappearing in the middle of a script. If it did, a
   -- cluster that is migrating the hash slot would refuse the script's remaining commands.
   call('ZADD', ENTRIES, '0', FORMAT, '0', entry.member, '0', entry.id .. ' ' .. entry.member)
@@ -170,11 +194,11 @@ end
 -- Returns whether a hold is the one that a call means. After a failover, a queue entry that the
 -- replica still has can be granted again, with the same id and a new token.
 local function is_grant(hold, grant_token)
-  return hold.mode == 's' or grant_token == '0' or grant_token == token
+  return hold.mode == MODE_SHARED or grant_token == ANY_GRANT or grant_token == token
 end
 
 local function conflicts(one, other)
-  return one.mode == 'x' or other.mode == 'x'
+  return one.mode == MODE_EXCLUSIVE or other.mode == MODE_EXCLUSIVE
 end
 
 -- Returns the caller's proposal, clamped to CLOCK_TOLERANCE around the server's clock, or the clock
@@ -182,7 +206,7 @@ end
 -- floor if the head has none.
 local function next_token(proposed)
   return math.max(
-    (token == '0' and read_floor() or token) + 1,
+    (token == NO_TOKEN and read_floor() or token) + 1,
     math.min(math.max(proposed or now, now - CLOCK_TOLERANCE), now + CLOCK_TOLERANCE)
   )
 end
@@ -193,11 +217,11 @@ local function assign_token(hold, new_token)
   end
 
   token = new_token == now and now_text or new_token .. ''
-  hold.extra = hold.mode == 's' and token or '-'
+  hold.extra = hold.mode == MODE_SHARED and token or NO_EXTRA
 end
 
 local function token_of(hold)
-  return hold.extra ~= '-' and hold.extra or token
+  return hold.extra ~= NO_EXTRA and hold.extra or token
 end
 
 -- Extends a hold. A delayed call must not shorten it, so the remaining time is used if it is longer

@@ -1,4 +1,6 @@
 
+-- Lists a key's holders and counts its waiters. It has no arguments of its own.
+--
 -- Returns the line "WAITERS [LOST_FOR]", followed by one line for each holder. LOST_FOR is the time
 -- since the last hold expired, if there has been no grant since.
 
@@ -6,8 +8,11 @@
 remove_entry = function() end
 load_head(call('GET', HEAD))
 
-local lines = { 0, exclusive and format_holder(exclusive) }
+local lines = { exclusive and format_holder(exclusive) }
 find_first(HOLD, function(hold) lines[#lines + 1] = format_holder(hold) end)
-find_first(QUEUED, function() lines[1] = lines[1] + 1 end)
-if expired then lines[1] = lines[1] .. ' ' .. now - expired.expiry end
+
+local waiter_count = 0
+find_first(QUEUED, function() waiter_count = waiter_count + 1 end)
+
+table.insert(lines, 1, waiter_count .. (expired and ' ' .. now - expired.expiry or ''))
 return table.concat(lines, '\n')

@@ -2,6 +2,7 @@
 --
 -- KEYS:    the lock's head and its entries, and last the scope's floors, if the server has them.
 -- ARGV[1]: keep_tokens, how long a head is kept after its last use if no floor covers its token.
+--          Each script begins by naming its other arguments.
 --
 -- Stored formats:
 --
@@ -33,10 +34,12 @@
 --
 -- Times are milliseconds on the server's clock. Lua formats numbers of up to 14 digits exactly, but
 -- formatting costs almost as much as a command. So a number that was read as a string is written
--- back as that string.
+-- back as that string. `text + 0` converts a string to a number, and `number .. ''` does the
+-- opposite.
 local call, match = redis.call, string.match
 local HEAD, ENTRIES, keep_tokens = KEYS[1], KEYS[2], ARGV[1]
 
+local NO_TOKEN, ANY_GRANT = '0', '0'
 local MAX_TOKEN = 8796093022207 -- 2^43 - 1
 -- How far a caller's clock may differ from the server's.
 local CLOCK_TOLERANCE = 60000

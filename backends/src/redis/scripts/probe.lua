@@ -2,8 +2,9 @@
 -- Runs every command that the other scripts use, on the keys of a lock that cannot exist. This way
 -- a command that the ACL forbids is detected at startup instead of during an acquire.
 --
--- ARGV: keep_tokens, the sidecar's channel.
 -- Returns "CLOCK 1", or "CLOCK 0" if hints cannot be published.
+local channel = ARGV[2]
+
 call('SET', HEAD, 'probe', 'PX', keep_tokens)
 call('GET', HEAD)
 call('DEL', HEAD)
@@ -17,5 +18,5 @@ call('ZLEXCOUNT', ENTRIES, '-', '+')
 call('ZRANGE', ENTRIES, 0, -1)
 call('ZREM', ENTRIES, 'probe')
 
-return now
-  .. (type(redis.pcall('PUBLISH', 'pawl:ch:' .. ARGV[2], '')) == 'number' and ' 1' or ' 0')
+local can_publish = type(redis.pcall('PUBLISH', 'pawl:ch:' .. channel, '')) == 'number'
+return now .. (can_publish and ' 1' or ' 0')

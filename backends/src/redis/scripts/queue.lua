@@ -1,7 +1,9 @@
 
--- Publishes a hint (see backends/src/hint.rs) to the entry's sidecar, or an empty message if `hint`
--- is nil. Returns whether it had a receiver. An ACL may forbid PUBLISH, which must not fail the
--- call.
+-- The kinds of hints (see backends/src/hint.rs).
+local HINT_TRY, HINT_GRANTED, HINT_WANTED = 'T', 'G', 'W'
+
+-- Publishes a hint to the entry's sidecar, or an empty message if `hint` is nil. Returns whether it
+-- had a receiver. An ACL may forbid PUBLISH, which must not fail the call.
 local function publish(entry, hint)
   local receivers = redis.pcall(
     'PUBLISH', 'pawl:ch:' .. entry.channel, hint and hint .. ' ' .. match(HEAD, '|(.*)}$') or ''
@@ -12,7 +14,10 @@ end
 -- Turns an attempt or a queue entry into a hold.
 local function grant(entry, proposed)
   assign_token(entry, next_token(proposed))
-  entry.kind, entry.since, entry.expiry, expired = HOLD, now_text, now + entry.ttl, nil
+  entry.kind = HOLD
+  entry.since = now_text
+  entry.expiry = now + entry.ttl
+  expired = nil
   write_entry(entry)
 end
 
@@ -35,10 +40,8 @@ local function hand_over(waiter)
   save_head()
 
   local behind = format_blocked_waiter(waiter)
-  publish(
-    waiter,
-    'G ' .. waiter.id .. ' ' .. sequence .. ' ' .. token .. (behind == '' and ' - 0' or behind)
-  )
+  if behind == '' then behind = ' - 0' end
+  publish(waiter, HINT_GRANTED .. ' ' .. waiter.id .. ' ' .. sequence .. ' ' .. token .. behind)
   return true
 end
 
@@ -50,12 +53,18 @@ local function wake_waiters(caller_id)
 
   local is_free = not find_first(HOLD)
   find_first(QUEUED, function(waiter)
-    if waiter.mode == 'x' and not is_free then return true end
+    if waiter.mode == MODE_EXCLUSIVE and not is_free then return true end
 
     is_free = false
-    if waiter.id ~= caller_id and not hand_over(waiter) then publish(waiter, 'T') end
-    return waiter.mode == 'x'
+    if waiter.id ~= caller_id and not hand_over(waiter) then publish(waiter, HINT_TRY) end
+    return waiter.mode == MODE_EXCLUSIVE
   end)
+end
+
+-- Orders holds by their tokens, but puts those that only keep the key closed last.
+local function rank(hold)
+  local is_vacant = hold.state ~= STATE_IN_USE and hold.state ~= STATE_MAY_IDLE
+  return token_of(hold) + (is_vacant and MAX_TOKEN or 0)
 end
 
 -- Returns the time until which an attempt is blocked, or nil if it can be granted now. The second
@@ -66,12 +75,11 @@ end
 -- If the attempt waits (`age` is set), the holders that block it are notified.
 local function blocked_until(attempt, order, age, lock_delay)
   local until_time, holder
-  local function rank(hold) return token_of(hold) + (hold.state + 0 > 1 and MAX_TOKEN or 0) end
   local function check_hold(hold)
     if not conflicts(hold, attempt) then return true end
     until_time = hold.expiry
     if not holder or rank(hold) < rank(holder) then holder = hold end
-    if age then publish(hold, 'W ' .. attempt.mode .. ' ' .. age) end
+    if age then publish(hold, HINT_WANTED .. ' ' .. attempt.mode .. ' ' .. age) end
   end
   if exclusive then check_hold(exclusive) else find_first(HOLD, check_hold) end
   if holder then return until_time, 'hold', holder end
@@ -82,7 +90,7 @@ local function blocked_until(attempt, order, age, lock_delay)
 
   -- Without FIFO order, only an exclusive attempt may skip the queue. If shared attempts could too,
   -- they would starve an exclusive waiter.
-  if order ~= 'fifo' and attempt.mode == 'x' then return nil end
+  if order ~= 'fifo' and attempt.mode == MODE_EXCLUSIVE then return nil end
 
   find_first(QUEUED, function(waiter)
     local later_by = waiter.since - attempt.since
@@ -104,7 +112,7 @@ end
 -- PREVIOUS is 0 if the previous token is unknown, or "busy CAUSE AHEAD RETRY_IN [HOLDER]". The
 -- reply to an attempt that was abandoned is "busy abandoned".
 local function acquire(claim, options, proposed)
-  local attempt = parse_entry('0 0 - ' .. claim)
+  local attempt = parse_claim(claim)
   local order, lock_delay, queue_options = match(options, '^(%a+) (%d+)(.*)')
   local age, entry_ttl, sequence = match(queue_options, '(%d+) (%d+) ?(%d*)')
 
@@ -120,9 +128,12 @@ local function acquire(claim, options, proposed)
 
   -- Backdate the attempt to its caller's arrival, or to its previous queue entry if that is
   -- earlier.
-  attempt.since = age
-    and math.min(math.max(now - age, 0), existing and existing.since or now) .. ''
-    or now_text
+  if age then
+    local arrival = math.max(now - age, 0)
+    attempt.since = math.min(arrival, existing and existing.since or now) .. ''
+  else
+    attempt.since = now_text
+  end
 
   local retry_at, cause, holder = blocked_until(attempt, order, age, lock_delay)
   if not retry_at then
@@ -135,7 +146,7 @@ local function acquire(claim, options, proposed)
     attempt.kind, attempt.expiry = QUEUED, now + entry_ttl
     -- Allow a handover, with two exceptions: a single Redlock node cannot grant the key, and a
     -- shared hold needs a token that is newer than the requests of its leases.
-    if sequence ~= '' and attempt.mode == 'x' and not proposed then
+    if sequence ~= '' and attempt.mode == MODE_EXCLUSIVE and not proposed then
       attempt.extra = sequence .. ',' .. lock_delay
     end
     write_entry(attempt)

@@ -1,14 +1,17 @@
 
 -- Releases an exclusive hold, but keeps the key closed until the hold's minHold has passed.
 --
--- ARGV: keep_tokens, the hold's id, its GRANT, the remaining minHold.
 -- Returns 1 if the hold existed and 0 otherwise.
+local hold_id, grant_token, remaining_min_hold = unpack(ARGV, 2)
+
 load_head(call('GET', HEAD))
 
 local hold = exclusive
-if not hold or hold.id ~= ARGV[2] or not is_grant(hold, ARGV[3]) then return '0' end
+if not hold or hold.id ~= hold_id or not is_grant(hold, grant_token) then return '0' end
 
-hold.id, hold.state, hold.expiry = MIN_HOLD_ID, '4', now + ARGV[4]
+hold.id = MIN_HOLD_ID
+hold.state = STATE_MIN_HOLD
+hold.expiry = now + remaining_min_hold
 write_entry(hold)
 
 save_head()
