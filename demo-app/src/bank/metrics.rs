@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use prometheus::{Counter, Gauge, IntCounterVec, Opts, Registry, TextEncoder};
 
-use super::mode::LockMode;
+use super::{mode::LockMode, problem::STALE};
 use crate::store::AccountTotals;
 
 /// Renders the metrics in the Prometheus text format. `deductions` maps each result to its count.
@@ -32,6 +32,8 @@ pub(super) fn render(
         Opts::new("bank_deductions_total", help),
         &["mode", "result"],
     )?;
+    // Initialize the series to 0, so that a query can tell "no write was fenced" from "no data".
+    counts.with_label_values(&[mode.name(), STALE]);
     for (result, count) in deductions {
         counts
             .with_label_values(&[mode.name(), result])
@@ -72,6 +74,7 @@ mod tests {
             "# TYPE bank_deductions_total counter",
             "bank_deductions_total{mode=\"row\",result=\"applied\"} 2",
             "bank_deductions_total{mode=\"row\",result=\"insufficient\"} 1",
+            "bank_deductions_total{mode=\"row\",result=\"stale\"} 0",
         ] {
             assert!(
                 text.lines().any(|l| l == line),

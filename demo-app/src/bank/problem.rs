@@ -11,6 +11,9 @@ use serde_json::json;
 use super::response::JsonLine;
 use crate::store::StoreError;
 
+/// The problem code of a write that was refused because of its fencing token.
+pub(super) const STALE: &str = "stale";
+
 /// The reason why a request failed. Unless stated otherwise, nothing was written.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum BankError {
@@ -90,7 +93,7 @@ impl BankError {
             Self::Lock(LockError::Unavailable { .. }) | Self::LockOutage(_) => {
                 (Http::SERVICE_UNAVAILABLE, "lock_unavailable")
             }
-            Self::Store(StoreError::StaleToken { .. }) => (Http::CONFLICT, "stale"),
+            Self::Store(StoreError::StaleToken { .. }) => (Http::CONFLICT, STALE),
             Self::Store(StoreError::ConcurrentChange) => (Http::CONFLICT, "reopened"),
             Self::Store(StoreError::Overflow) => (Http::UNPROCESSABLE_ENTITY, "overflow"),
             Self::Store(StoreError::Busy) => (Http::SERVICE_UNAVAILABLE, "store_busy"),
