@@ -78,6 +78,11 @@ pub struct LoadOptions {
     #[arg(long, value_parser = parse_duration, default_value = "0s", value_name = "DURATION")]
     pub connect_timeout: Duration,
 
+    /// Exit with 1 if an operation fails or an update is lost. Two holders of a lock cause one or
+    /// the other, depending on whether the bank fences its writes
+    #[arg(long)]
+    pub verify: bool,
+
     /// Print the report as JSON
     #[arg(long)]
     pub json: bool,
@@ -146,9 +151,45 @@ pub async fn run(options: &LoadOptions, stop: &CancellationToken) -> Result<(), 
     }
 
     print_report(options, &stats, started_at.elapsed());
-    (stats.succeeded > 0)
-        .then_some(())
-        .ok_or_else(none_succeeded)
+    if stats.succeeded == 0 {
+        return Err(none_succeeded());
+    }
+
+    if options.verify {
+        verify(&stats, &clients[0], &users).await?;
+    }
+    Ok(())
+}
+
+/// Fails if an operation has failed, or if an account has lost an update since it was opened.
+async fn verify(
+    stats: &LoadStats,
+    client: &HttpClient,
+    users: &[String],
+) -> Result<(), CommandError> {
+    if !stats.errors.is_empty() {
+        let errors = &stats.errors;
+        let message = format!("operations failed: {errors:?}; see the bank's log");
+        return Err(CommandError::Failed(message));
+    }
+
+    for user in users {
+        let path = format!("/api/balance/{user}");
+        let response = client.get(&path, RESPONSE_TIMEOUT).await;
+        let response = response.map_err(command_error("the bank cannot be reached"))?;
+        let account: Value = serde_json::from_slice(response.body()).unwrap_or_default();
+
+        let message = match account["lostUpdates"].as_i64() {
+            Some(0) => continue,
+            Some(lost) => format!(
+                "{lost} updates of the account {user} were lost; check that all replicas use the same lock"
+            ),
+            None => format!("the bank did not return the account {user}: {account}"),
+        };
+        return Err(CommandError::Failed(message));
+    }
+
+    Ok(())
 }
 
 /// Returns the number of operations in the run, which is the rate times the duration.
@@ -300,6 +341,7 @@ mod tests {
             in_flight: 1,
             reconnect: false,
             connect_timeout: Duration::ZERO,
+            verify: false,
             json: false,
         }
     }

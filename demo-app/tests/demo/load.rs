@@ -78,6 +78,32 @@ async fn a_burst_overlaps_on_one_account() {
     assert_eq!(account["lostUpdates"], 1);
 }
 
+/// Fencing keeps the balance right although deductions overlap, and must not hide that they do.
+#[tokio::test]
+async fn verify_notices_overlapping_deductions_with_and_without_fencing() {
+    let verify = async |lock_mode, fencing| {
+        let dir = tempfile::tempdir().unwrap();
+        let mut options = vec!["--think", "800ms"];
+        options.extend(["--lock-mode", lock_mode, "--fencing", fencing]);
+        let bank = BankProcess::start(&sqlite_store(dir.path()), &options).await;
+
+        let options = ["--rate", "2", "--burst", "2", "--for", "1s", "--verify"];
+        let (code, stderr, _) = run_load(&bank.url, &options).await;
+        (code, stderr)
+    };
+
+    let (code, stderr) = verify("none", "off").await;
+    assert_eq!(code, 1, "{stderr}");
+    assert!(stderr.contains("load were lost"), "{stderr}");
+
+    let (code, stderr) = verify("none", "on").await;
+    assert_eq!(code, 1, "{stderr}");
+    assert!(stderr.contains("409 stale"), "{stderr}");
+
+    let (code, stderr) = verify("row", "off").await;
+    assert_eq!(code, 0, "{stderr}");
+}
+
 #[tokio::test]
 async fn latency_is_measured_from_when_an_operation_was_due() {
     let dir = tempfile::tempdir().unwrap();
