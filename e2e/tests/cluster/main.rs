@@ -87,8 +87,7 @@ const TESTS: &[ClusterTest] = tests![
         => "waits for a CronJob",
     leader::a_service_follows_the_leader
         => "waits for ttls and restarts",
-    bank::money_is_lost_without_a_lock
-        => "repeats the bank with other settings",
+    bank::money_is_lost_without_a_lock,
     bank::nothing_is_lost_while_scaling_up_and_down,
     bank::nothing_is_lost_with_any_backend
         => "repeats the bank with other settings",

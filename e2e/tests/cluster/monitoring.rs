@@ -233,6 +233,13 @@ pub(super) fn firing_alerts(kube: &KubeCluster, selector: &str) -> Vec<Value> {
     query(kube, &format!("ALERTS{{alertstate=\"firing\",{selector}}}"))
 }
 
+/// Waits until Prometheus reports that no matching alert is firing. An empty result of
+/// [`firing_alerts`] does not show that, because a failed query has one too.
+pub(super) fn wait_until_no_alert_fires(kube: &KubeCluster, selector: &str) {
+    let absent = format!("absent(ALERTS{{alertstate=\"firing\",{selector}}})");
+    wait_for_value(kube, &absent, |_| true);
+}
+
 /// Returns a query for the number of matching alerts that fired in the last minute. The query has
 /// no result if there were none.
 fn recent_alerts_query(selector: &str) -> String {
@@ -262,9 +269,7 @@ pub(super) fn prometheus_finds_both_operators(kube: &KubeCluster) {
     );
 
     let selector = format!("namespace=\"{}\"", install::NAMESPACE);
-    kube.wait_until("no alert fires", TIMEOUT_SECS, || {
-        firing_alerts(kube, &selector).is_empty().then_some(())
-    });
+    wait_until_no_alert_fires(kube, &selector);
 }
 
 /// Scrapes every endpoint that a chart's monitors select, and returns the number of endpoints. Each
@@ -420,11 +425,7 @@ fn inject_application_faults(kube: &KubeCluster) {
     }
     // These leases are neither renewed nor released.
     wait_for_alert(kube, &alert_selector("PawlLeasesOverrun"));
-    kube.wait_until("the alert resolves", TIMEOUT_SECS, || {
-        firing_alerts(kube, &alert_selector("PawlLeasesOverrun"))
-            .is_empty()
-            .then_some(())
-    });
+    wait_until_no_alert_fires(kube, &alert_selector("PawlLeasesOverrun"));
 
     hold_with_stream(
         kube,
@@ -609,11 +610,7 @@ fn inject_expiring_certificate(kube: &KubeCluster) {
 
     install::install(kube);
     install::wait_until_old_pods_are_gone(kube);
-    kube.wait_until("the alert resolves", TIMEOUT_SECS, || {
-        firing_alerts(kube, "alertname=\"PawlCertificateExpiring\"")
-            .is_empty()
-            .then_some(())
-    });
+    wait_until_no_alert_fires(kube, "alertname=\"PawlCertificateExpiring\"");
 }
 
 /// Deletes the Redis server, and starts it again once the alerts have fired.

@@ -35,9 +35,7 @@ pub(super) fn the_chart_is_upgraded_under_load(kube: &KubeCluster) {
     install::install(kube);
     bank::install(kube, "sidecar", 2);
 
-    kube.wait_until("deductions succeed", TIMEOUT_SECS, || {
-        bank::metric(kube, "bank_deductions_total").filter(|count| *count > 20.0)
-    });
+    bank::wait_for_contention(kube, bank::NAMESPACE, 2);
     let pods_before = pod_snapshot(kube);
 
     let is_done = AtomicBool::new(false);
@@ -96,17 +94,8 @@ pub(super) fn the_chart_is_upgraded_under_load(kube: &KubeCluster) {
 
 /// Asserts that the bank makes progress, has lost nothing, and has two sidecars that are ready.
 fn assert_bank_is_healthy(kube: &KubeCluster) {
-    let balance_before = kube.wait_until("the bank responds", TIMEOUT_SECS, || {
-        bank::metric(kube, "bank_expected_balance")
-    });
-    kube.wait_until("deductions continue", TIMEOUT_SECS, || {
-        bank::metric(kube, "bank_expected_balance").filter(|now| *now < balance_before - 0.5)
-    });
-    let lost = kube.wait_until("the bank responds", TIMEOUT_SECS, || {
-        bank::metric(kube, "bank_lost_updates_total")
-    });
-    assert!(lost.abs() < 0.5, "{lost} updates were lost");
-    let lost = "sum(pawl_leases_lost_total{namespace=\"bank\",reason!=\"draining\"}) or vector(0)";
+    bank::assert_nothing_is_lost(kube, bank::NAMESPACE, 2);
+    let lost = "sum(pawl_leases_lost_total{namespace=\"bank\",reason!=\"draining\"})";
     monitoring::wait_for_value(kube, lost, |lost| lost.abs() < 0.5);
 
     kube.wait_until("the status is up to date", TIMEOUT_SECS, || {
