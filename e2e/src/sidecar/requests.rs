@@ -80,13 +80,17 @@ impl PendingRequest {
 }
 
 /// Returns the sum of all series of a metric.
+///
+/// # Panics
+/// If the metric has no series, which must not pass for 0.
 pub async fn metric(sidecar: &SidecarProcess, name: &str) -> u64 {
     let text = send_request(sidecar.admin, "GET", "/metrics", "")
         .read_text()
         .await;
     let lines = text.lines().filter(|line| line.starts_with(name));
     let values = lines.filter_map(|line| line.rsplit(' ').next()?.parse::<u64>().ok());
-    values.sum()
+    let sum = values.reduce(|sum, value| sum + value);
+    sum.expect("the sidecar exports the metric")
 }
 
 /// Sends a request to the sidecar's API and waits for the response.
