@@ -65,6 +65,20 @@ jobs:
             target/cluster/test/run/log/
           if-no-files-found: ignore
 
+  # The bank without and with a lock, on two nodes. This needs the runner's own Docker.
+  kind:
+    name: make kind-test
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
+        with:
+          persist-credentials: false
+      - uses: ./.github/actions/prepare
+        with:
+          cache-key: kind
+      - run: make kind-test ARGS='bank::'
+
   macos:
     name: macOS
     uses: ./.github/workflows/macos.yml
