@@ -52,6 +52,8 @@ mod overload;
 pub mod plan;
 mod round;
 pub mod steady;
+#[cfg(test)]
+mod tests;
 mod worker;
 
 /// The fault-free time at the start of a round. It is long enough to test that try-locks on a free
@@ -61,6 +63,8 @@ const WARM_UP: Duration = Duration::from_secs(4);
 const CRON_INTERVAL: Duration = Duration::from_millis(2_500);
 /// Minimum number of try-locks on free keys for a round to be meaningful.
 const MIN_FREE_TRY_LOCKS: usize = 2;
+/// How often a round is repeated if it has tested too little.
+const MAX_REPETITIONS: usize = 2;
 /// Maximum number of violations of one kind that a report prints.
 const MAX_VIOLATIONS_PER_KIND: usize = 12;
 /// The roles of the workers at each sidecar. The two pollers use the same key.
@@ -292,14 +296,30 @@ fn write_history(dir: &Path, name: &str, history: &[HistoryEntry]) {
     fs::write(path, history::to_json_lines(history)).expect("the directory is writable");
 }
 
+/// Runs a round, and repeats it at most twice if it was not [meaningful], which can happen on a busy
+/// machine. A round with a violation is never repeated. Returns the last report.
+///
+/// [meaningful]: RoundReport::is_meaningful
+pub async fn repeat_until_meaningful(
+    mut run_round: impl AsyncFnMut() -> RoundReport,
+) -> RoundReport {
+    let mut report = run_round().await;
+    for _ in 0..MAX_REPETITIONS {
+        if report.is_meaningful() || !report.violations.is_empty() {
+            break;
+        }
+        report = run_round().await;
+    }
+    report
+}
+
 impl RoundReport {
     /// Returns whether the round tested enough for a pass to mean something.
     ///
     /// At least one acquire must have been granted, and at least one must have failed because of a
     /// fault. A [lossy](RoundPlan::lossy) round is short, and for it a lost lease is enough too. In
-    /// other rounds, a resource must also have rejected a late write and, unless the machine
-    /// stalled, there must have been enough grants, writes, try-locks on free keys, waits for
-    /// permits and runs of the cron job.
+    /// other rounds, a resource must also have rejected a late write, and there must have been
+    /// enough grants, writes, try-locks on free keys, waits for permits and runs of the cron job.
     pub fn is_meaningful(&self) -> bool {
         let HistoryStats {
             granted,
@@ -307,17 +327,15 @@ impl RoundReport {
             lost,
             applied_writes,
             rejected_writes,
-            stalls,
             ..
         } = self.stats;
 
         let is_lossy = self.plan.level < GuaranteeLevel::Exclusion;
-        let did_enough_work = stalls > 0
-            || granted > 50
-                && applied_writes > 50
-                && self.free_try_locks >= MIN_FREE_TRY_LOCKS
-                && self.permit_waits > 0
-                && self.cron_runs > 0;
+        let did_enough_work = granted > 50
+            && applied_writes > 50
+            && self.free_try_locks >= MIN_FREE_TRY_LOCKS
+            && self.permit_waits > 0
+            && self.cron_runs > 0;
 
         let has_effect = failed > 0 || is_lossy && lost > 0;
         has_effect && granted > 0 && (is_lossy || rejected_writes > 0 && did_enough_work)

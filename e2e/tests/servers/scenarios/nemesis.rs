@@ -14,6 +14,7 @@ use pawl_e2e::{
     nemesis::{
         Nemesis,
         plan::{BackendSetup, RoundPlan},
+        repeat_until_meaningful,
     },
     server::packets::{PacketFilter, in_network_namespace},
 };
@@ -77,10 +78,14 @@ async fn run_rounds(backend: BackendSetup, packets: Option<PacketFilter>) -> u32
         for plan in plans {
             let Some(plan) = plan else { continue };
             let fencing_enabled = true;
-            let report = nemesis
-                .run_round(plan, fencing_enabled, &history_directory())
-                .await;
-            eprintln!("{backend}: {report}");
+            let report = repeat_until_meaningful(async || {
+                let report = nemesis
+                    .run_round(plan.clone(), fencing_enabled, &history_directory())
+                    .await;
+                eprintln!("{backend}: {report}");
+                report
+            })
+            .await;
             failed += u32::from(!report.violations.is_empty());
             *is_tested_by_level.entry(report.plan.level).or_insert(false) |= report.is_meaningful();
         }
@@ -92,7 +97,7 @@ async fn run_rounds(backend: BackendSetup, packets: Option<PacketFilter>) -> u32
 
     for (level, is_tested) in is_tested_by_level {
         if !is_tested {
-            eprintln!("{backend}: no round has tested enough of {level:?}");
+            eprintln!("{backend}: no round has tested enough of {level:?}; is the machine busy?");
             failed += 1;
         }
     }
