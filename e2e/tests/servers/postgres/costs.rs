@@ -232,22 +232,26 @@ async fn an_idle_standby_writes_rarely_and_stays_queued() {
     server.sql("SELECT pawl.purge(1)");
     sleep(Duration::from_secs(4)).await;
 
-    let stalls = StallMeter::start();
     let start = Instant::now();
     let before = server.count_writes();
-    // The entry must never lapse, and never last longer than 3 s.
-    let watched = server.try_sql(
-        "DO $$ BEGIN FOR n IN 1..600 LOOP PERFORM pg_sleep(0.05); ASSERT EXISTS (SELECT FROM pawl.waiters \
-         WHERE keep_until BETWEEN clock_timestamp() AND clock_timestamp() + interval '3 s'); END LOOP; END $$",
-    );
+    // The entry must never lapse, and never last longer than 3 s. A stall of the machine can make
+    // it lapse, so the check is then repeated, at most twice.
+    for repetitions_left in (0..=2).rev() {
+        let stalls = StallMeter::start();
+        let Err(error) = server.try_sql(
+            "DO $$ BEGIN FOR n IN 1..600 LOOP PERFORM pg_sleep(0.05); ASSERT EXISTS (SELECT FROM pawl.waiters \
+             WHERE keep_until BETWEEN clock_timestamp() AND clock_timestamp() + interval '3 s'); END LOOP; END $$",
+        ) else {
+            break;
+        };
+
+        let has_stalled = stalls.total() > Duration::from_millis(400);
+        assert!(has_stalled && repetitions_left > 0, "{error:?}");
+    }
     let writes = server.count_writes() - before;
     let took = start.elapsed();
 
     println!("{writes} writes in {took:?}");
-    assert!(
-        watched.is_ok() || stalls.total() > Duration::from_millis(400),
-        "{watched:?}"
-    );
     // The limit is 0.7 a second. Each pod may also have written at the very start.
     assert!(u128::from(writes) <= took.as_millis() * 7 / 10_000 + 2);
 }

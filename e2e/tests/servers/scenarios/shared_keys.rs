@@ -63,6 +63,7 @@ pub(crate) async fn a_try_lock_succeeds_after_a_release(backend: &str) {
     let path = lock_path(backend, "released");
 
     let mut refused = Vec::new();
+    let mut excused = 0;
     let mut stalls_since_release = StallMeter::start();
     for round in 0..50 {
         let caller = &mut callers[round % 2];
@@ -82,6 +83,7 @@ pub(crate) async fn a_try_lock_succeeds_after_a_release(backend: &str) {
                         || !stalls_since_release.total().is_zero() =>
                 {
                     println!("{backend}: {error}");
+                    excused += 1;
                 }
                 Err(error) => refused.push(format!("{round}: {error}")),
             }
@@ -91,6 +93,8 @@ pub(crate) async fn a_try_lock_succeeds_after_a_release(backend: &str) {
     // A try-lock waits only about 10 ms for a release that is in flight. A busy machine delays a
     // few releases for longer than that, which the invariant allows.
     assert!(refused.len() <= 3, "{backend}: {refused:#?}");
+    // A sidecar that keeps a released key causes 50 refusals, which stalls must not excuse.
+    assert!(excused < 25, "{backend}: {excused} try-locks were refused");
 }
 
 /// A sidecar does not retain a key if another sidecar has held it since this one last did. Postgres
@@ -172,7 +176,8 @@ pub(crate) async fn pollers_share_a_key(backend: &str) {
             let started_at = Instant::now();
             let stalls = StallMeter::start();
             let lease = caller.acquire(&lock_path(backend, "polled"), "").await;
-            let is_granted_or_stalled = lease.is_ok() || !stalls.total().is_zero();
+            let is_granted = lease.is_ok();
+            let is_excused = !is_granted && !stalls.total().is_zero();
             if let Ok(lease) = lease {
                 sleep(Duration::from_millis(10)).await;
                 caller.release(&lease.id).await.unwrap();
@@ -181,7 +186,8 @@ pub(crate) async fn pollers_share_a_key(backend: &str) {
             tries.push(TryLockSample {
                 started_at,
                 finished_at: Instant::now(),
-                is_granted_or_stalled,
+                is_granted,
+                is_excused,
             });
         }
         tries
@@ -197,11 +203,12 @@ pub(crate) async fn pollers_share_a_key(backend: &str) {
             })
         };
         let alone: Vec<_> = own.iter().filter(|one| !overlaps(one)).collect();
-        let granted = alone.iter().filter(|one| one.is_granted_or_stalled).count();
+        let granted = alone.iter().filter(|one| one.is_granted).count();
+        let excused = alone.iter().filter(|one| one.is_excused).count();
         // On an idle machine, 95 % of them are granted, so one refusal is expected. Allow a second
-        // one for a busy machine.
+        // one for a busy machine. Whatever the stalls excuse, most must be granted.
         assert!(
-            granted + 2 >= alone.len() && !alone.is_empty(),
+            granted + excused + 2 >= alone.len() && granted > alone.len() / 2,
             "{backend}: {granted} of {} non-overlapping try-locks were granted",
             alone.len()
         );
@@ -216,8 +223,9 @@ struct TryLockSample {
     started_at: Instant,
     /// When the try-lock was refused, or its lease was released.
     finished_at: Instant,
-    /// Whether the try-lock was granted, or a stall of the machine excuses its refusal.
-    is_granted_or_stalled: bool,
+    is_granted: bool,
+    /// Whether the try-lock was refused during a stall of the machine.
+    is_excused: bool,
 }
 
 /// An application may rely on its lease until the reported expiry, even if its sidecar is
