@@ -94,7 +94,8 @@ const TESTS: &[ClusterTest] = tests![
     holders::an_evicted_holder_hands_over
         => "waits for ttls and restarts",
     holders::a_deleted_holder_hands_over,
-    holders::an_application_that_ignores_sigterm_keeps_its_key,
+    holders::an_application_that_ignores_sigterm_keeps_its_key
+        => "repeats on Kubernetes Leases what `servers` tests",
     holders::a_holder_that_dies_or_hangs_loses_its_lock
         => "waits for ttls and restarts",
     holders::a_crashed_application_reacquires_its_key_after_a_ttl

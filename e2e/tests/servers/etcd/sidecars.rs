@@ -1,15 +1,16 @@
 //! Runs the scenarios with sidecar processes on this backend.
 
 mod essential {
-    shared_key_tests!("etcd");
-
     scenario_tests!("etcd":
-        permits::permits_conform,
         permits::a_dead_sidecar_delays_a_waiter_for_one_ttl,
-        shared_keys::sidecars_that_take_turns_retain_nothing,
+        shared_keys::reported_expiries_outlive_the_sidecar,
     );
 }
 
+shared_key_tests!("etcd");
+
 scenario_tests!("etcd":
+    permits::permits_conform,
     private_sidecars::twenty_concurrent_runs_exclude_each_other_and_leave_nothing,
+    shared_keys::sidecars_that_take_turns_retain_nothing,
 );
