@@ -56,22 +56,10 @@ fn golden_rendered_charts() {
 }
 
 /// GitOps tools render a chart over and over. They would reapply any object that changes although
-/// the values did not.
+/// the values did not. The golden files show that the tested values always render the same.
 #[test]
 fn rendering_is_deterministic() {
-    let helm = Helm::new();
     for chart in ALL_CHARTS {
-        for (path, arguments) in value_sets(chart) {
-            let first = helm.template(chart, &as_strs(&arguments));
-            assert!(first.is_ok(), "{first:?}");
-            assert_eq!(
-                first,
-                helm.template(chart, &as_strs(&arguments)),
-                "{}",
-                path.display()
-            );
-        }
-
         // Templates must not use randomness, the time or the state of the release. They must not
         // query the cluster either, because some renderers have no access to one.
         for entry in std::fs::read_dir(chart_dir(chart).join("templates"))
