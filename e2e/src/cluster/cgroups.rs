@@ -30,16 +30,24 @@ pub fn create(network: ClusterNetwork) -> Result<()> {
     }
 
     if is_unified() {
-        // Controllers that limit pods must be enabled from the root down.
-        let file = Path::new(ROOT).join("cgroup.subtree_control");
-        for controller in ["cpu", "memory", "pids", "cpuset", "io"] {
-            // The kernel may lack a controller. If the kubelet needs that one, it reports the
-            // problem.
-            drop(fs::write(&file, format!("+{controller}")));
-        }
+        enable_controllers()?;
     }
 
     Ok(())
+}
+
+/// Enables all controllers of cgroup v2 below the root. The kubelet exits if its parent cgroup lacks
+/// one that it knows and that the kernel has, such as `hugetlb`, which systemd leaves disabled.
+fn enable_controllers() -> Result<()> {
+    let source = Path::new(ROOT).join("cgroup.controllers");
+    let available = fs::read_to_string(&source).map_err(file_error(&source))?;
+    let changes: Vec<_> = available
+        .split_whitespace()
+        .map(|controller| format!("+{controller}"))
+        .collect();
+
+    let target = Path::new(ROOT).join("cgroup.subtree_control");
+    fs::write(&target, changes.join(" ")).map_err(file_error(&target))
 }
 
 /// Removes the cluster's parent cgroup and all its descendants. Their processes must have exited.
