@@ -1,6 +1,10 @@
 //! Real servers for tests. Each one listens on free loopback ports and has its own directory. A
 //! server never outlives the test process.
 
+use std::{ffi::OsString, io};
+
+use tempfile::TempDir;
+
 pub mod azurite;
 pub mod bucket;
 pub mod certs;
@@ -38,4 +42,19 @@ pub fn distinct_key_count() -> u32 {
     configured.map_or(2_000, |keys| {
         keys.parse().expect("PAWL_DISTINCT_KEYS is a number")
     })
+}
+
+/// Creates a temporary directory in `memory_dir`, or on disk if that has little room. In a container
+/// `/dev/shm` has 64 MB by default, and three etcd members need 367 MB.
+fn create_temp_dir_in_memory(prefix: &str, memory_dir: Option<OsString>) -> io::Result<TempDir> {
+    const MIN_FREE_BYTES: u64 = 1 << 30;
+
+    let has_room = |dir: &OsString| {
+        rustix::fs::statvfs(dir)
+            .is_ok_and(|stats| stats.f_bavail * stats.f_frsize >= MIN_FREE_BYTES)
+    };
+    match memory_dir.filter(has_room) {
+        Some(dir) => TempDir::with_prefix_in(prefix, dir),
+        None => TempDir::with_prefix(prefix),
+    }
 }

@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use super::{
     ChildProcess, ProgramSpec,
     certs::{CertificateAuthority, TlsIdentity},
-    free_port,
+    create_temp_dir_in_memory, free_port,
     replication::wait_until,
 };
 
@@ -259,9 +259,5 @@ pub fn config(port: u16, scope: &Scope) -> BucketConfig {
 fn create_temp_dir() -> TempDir {
     // Prefer a memory-backed directory, because the servers sync every write to disk.
     let memory_dir = std::env::var_os("PAWL_TEST_MEMORY");
-    TempDir::with_prefix_in(
-        "pawl-bucket-",
-        memory_dir.map_or_else(std::env::temp_dir, Into::into),
-    )
-    .expect("the directory can be created")
+    create_temp_dir_in_memory("pawl-bucket-", memory_dir).expect("the directory can be created")
 }

@@ -20,7 +20,7 @@ use tokio::time::Instant;
 use super::{
     ChildProcess, ProgramSpec,
     certs::{CertificateAuthority, TlsIdentity},
-    free_port,
+    create_temp_dir_in_memory, free_port,
 };
 use crate::http::HttpConnection;
 
@@ -68,13 +68,9 @@ pub struct EtcdServer {
 /// A cluster keeps its data in memory, because a slow disk (during a build, for example) causes
 /// leader elections. This loses nothing, since the tests kill processes, not machines.
 fn create_temp_dir(options: &EtcdOptions) -> std::io::Result<TempDir> {
-    const PREFIX: &str = "pawl-etcd-";
-
     let memory_dir = std::env::var_os("PAWL_TEST_MEMORY").unwrap_or_else(|| "/dev/shm".into());
-    let in_memory = (options.member_ports.len() > 1)
-        .then(|| TempDir::with_prefix_in(PREFIX, memory_dir).ok())
-        .flatten();
-    in_memory.map_or_else(|| TempDir::with_prefix(PREFIX), Ok)
+    let is_cluster = options.member_ports.len() > 1;
+    create_temp_dir_in_memory("pawl-etcd-", is_cluster.then_some(memory_dir))
 }
 
 /// Builds a range request for all keys with this prefix, which must end with `/`.
