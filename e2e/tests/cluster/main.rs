@@ -17,10 +17,13 @@
 )]
 
 use std::{
-    panic::{AssertUnwindSafe, catch_unwind},
+    panic::{AssertUnwindSafe, catch_unwind, resume_unwind},
     process::ExitCode,
+    sync::{Arc, OnceLock},
 };
 
+use clap::Parser;
+use libtest_mimic::{Arguments, Completion, Failed, Trial};
 use pawl_e2e::{cluster::images::TestImage, programs::other_checkout};
 use pawl_kit::clock::Clock;
 
@@ -174,94 +177,93 @@ const QUICK_TEST_IMAGES: &[TestImage] = &[
     TestImage::Prometheus,
 ];
 
-/// Returns the tests that the command-line arguments select.
-fn selected_tests() -> Vec<&'static ClusterTest> {
-    let mut filters = Vec::new();
-    let mut skipped = Vec::new();
-    let mut arguments = std::env::args().skip(1);
-    while let Some(argument) = arguments.next() {
-        if argument == "--skip" {
-            skipped.extend(arguments.next());
-        } else if !argument.starts_with('-') {
-            filters.push(argument);
-        }
+/// The arguments of the standard test harness.
+#[derive(Parser)]
+struct CommandLine {
+    #[command(flatten)]
+    arguments: Arguments,
+    /// Further filters. A test runs if it matches any filter.
+    more_filters: Vec<String>,
+}
+
+impl ClusterTest {
+    /// Returns the trial that runs this test, once `cluster` has been started.
+    fn trial(&'static self, cluster: Arc<OnceLock<KubeCluster>>) -> Trial {
+        Trial::ignorable_test(self.name, move || self.run_in(cluster.get().unwrap()))
+            .with_ignored_flag(self.long_because.is_some())
     }
 
-    let matches_any = |name: &str, parts: &[String]| parts.iter().any(|part| name.contains(part));
-    TESTS
-        .iter()
-        .filter(|ClusterTest { name, .. }| {
-            (filters.is_empty() || matches_any(name, &filters)) && !matches_any(name, &skipped)
-        })
-        .collect()
+    /// Runs the test and prints its duration. After a failure, also prints the cluster's state.
+    fn run_in(&self, kube: &KubeCluster) -> Result<Completion, Failed> {
+        if let Some(reason) = reason_to_ignore(self.name, kube) {
+            return Ok(Completion::ignored_with(reason));
+        }
+
+        let clock = Clock::system();
+        let start = clock.now();
+        let result = catch_unwind(AssertUnwindSafe(|| (self.run)(kube)));
+        print!("({:.1?}) ", clock.now().saturating_since(start));
+
+        if let Err(panic) = result {
+            kube.dump_state();
+            resume_unwind(panic);
+        }
+        Ok(Completion::Completed)
+    }
+}
+
+/// Starts the cluster with the images that `trials` need.
+fn start_cluster(trials: &[&Trial]) -> KubeCluster {
+    let has_long_tests = trials.iter().any(|trial| trial.has_ignored_flag());
+    let kube = KubeCluster::start(if has_long_tests {
+        &TestImage::ALL
+    } else {
+        QUICK_TEST_IMAGES
+    });
+    kind::tag_public_aliases();
+
+    // Install the chart up front, so that any test can run on its own.
+    install::install(&kube);
+    kube
 }
 
 fn main() -> ExitCode {
-    let selected = selected_tests();
-    if std::env::args().any(|argument| argument == "--list") {
-        for test in &selected {
-            println!("{}: test", test.name);
-        }
-        return ExitCode::SUCCESS;
-    }
+    let CommandLine {
+        mut arguments,
+        more_filters: mut filters,
+    } = CommandLine::parse();
+    // libtest-mimic accepts only one filter, so all of them are applied here.
+    filters.extend(arguments.filter.take());
+    arguments.test_threads = Some(1);
 
-    if selected.is_empty() {
-        eprintln!("no test matches the arguments: --list prints all test names");
-        return ExitCode::FAILURE;
-    }
+    let cluster = Arc::new(OnceLock::new());
+    let trials: Vec<_> = TESTS
+        .iter()
+        .filter(|test| filters.is_empty() || filters.iter().any(|part| test.name.contains(part)))
+        .map(|test| test.trial(Arc::clone(&cluster)))
+        .collect();
 
-    println!("running {} tests", selected.len());
-    let clock = Clock::system();
-    let suite_start = clock.now();
-    let (mut failed, mut ignored) = (0, 0);
-    // The cluster is stopped at the end of this block, before the check for leftovers.
-    {
-        let runs_long_tests = std::env::args().any(|argument| argument == "--include-ignored");
-        let needs_all_images =
-            runs_long_tests && selected.iter().any(|test| test.long_because.is_some());
-        let kube = KubeCluster::start(if needs_all_images {
-            &TestImage::ALL
-        } else {
-            QUICK_TEST_IMAGES
-        });
-        kind::tag_public_aliases();
-        // Install the chart up front, so that any test can run on its own.
-        install::install(&kube);
-
-        for test in &selected {
-            let name = test.name;
-            let long_because = test.long_because.filter(|_| !runs_long_tests);
-            if let Some(reason) = long_because.or_else(|| reason_to_ignore(name, &kube)) {
-                println!("test {name} ... ignored, {reason}");
-                ignored += 1;
-                continue;
-            }
-
-            let start = clock.now();
-            let has_passed = catch_unwind(AssertUnwindSafe(|| (test.run)(&kube))).is_ok();
-            let seconds = clock.now().saturating_since(start).as_secs_f64();
-
-            println!(
-                "test {name} ... {} ({seconds:.1} s)",
-                if has_passed { "ok" } else { "FAILED" }
+    if !arguments.list {
+        let will_run =
+            |trial: &&Trial| !arguments.is_filtered_out(trial) && !arguments.is_ignored(trial);
+        let selected: Vec<_> = trials.iter().filter(will_run).collect();
+        if selected.is_empty() {
+            eprintln!(
+                "the arguments select no test: --list prints all names, and long tests need \
+                 --include-ignored"
             );
-            if !has_passed {
-                failed += 1;
-                kube.dump_state();
-            }
+            return ExitCode::FAILURE;
         }
+        cluster.get_or_init(|| start_cluster(&selected));
     }
 
-    let (result, code) = if failed == 0 && lifecycle::is_cleaned_up() {
-        ("ok", ExitCode::SUCCESS)
+    let conclusion = libtest_mimic::run(&arguments, trials);
+
+    // The trials are gone, so this stops the cluster.
+    drop(cluster);
+    if lifecycle::is_cleaned_up() {
+        conclusion.exit_code()
     } else {
-        ("FAILED", ExitCode::FAILURE)
-    };
-    println!(
-        "test result: {result}. {} passed; {failed} failed; {ignored} ignored; 0 measured; {} filtered out; finished in {:.1}s",
-        selected.len() - failed - ignored,
-        TESTS.len() - selected.len(),
-        clock.now().saturating_since(suite_start).as_secs_f64()
-    );
-    code
+        ExitCode::FAILURE
+    }
 }
