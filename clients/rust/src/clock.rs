@@ -154,19 +154,21 @@ mod tests {
         assert!((seconds - uptime).abs() < 60.0, "{seconds}, {uptime}");
     }
 
-    /// A test cannot suspend the machine. A time namespace sets the boot clock a day ahead of the
-    /// monotonic clock instead, and the test above runs in it.
-    #[test]
-    #[ignore = "needs user and time namespaces"]
-    fn time_spent_suspended_counts() {
-        let output = std::process::Command::new("unshare")
-            .args(["--user", "--map-root-user", "--time", "--boottime", "86400"])
-            .arg(std::env::current_exe().unwrap())
-            .args(["--exact", "clock::tests::the_boot_clock_shows_the_uptime"])
-            .output()
-            .expect("unshare, from the package util-linux, is installed");
+    mod user_namespaces {
+        /// A test cannot suspend the machine. A time namespace sets the boot clock a day ahead of the
+        /// monotonic clock instead, and the test above runs in it.
+        #[test]
+        #[ignore = "needs user and time namespaces"]
+        fn time_spent_suspended_counts() {
+            let output = std::process::Command::new("unshare")
+                .args(["--user", "--map-root-user", "--time", "--boottime", "86400"])
+                .arg(std::env::current_exe().unwrap())
+                .args(["--exact", "clock::tests::the_boot_clock_shows_the_uptime"])
+                .output()
+                .expect("unshare, from the package util-linux, is installed");
 
-        let stdout = String::from_utf8_lossy(&output.stdout);
-        assert!(stdout.contains("1 passed"), "{output:?}");
+            let stdout = String::from_utf8_lossy(&output.stdout);
+            assert!(stdout.contains("1 passed"), "{output:?}");
+        }
     }
 }

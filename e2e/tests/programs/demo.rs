@@ -1,6 +1,8 @@
 //! Tests of the demo with real servers and a browser.
 
-mod cards;
+mod alone {
+    mod cards;
+}
 mod demos;
 mod failover;
 mod page;

@@ -17,4 +17,3 @@ mod guard;
 mod pages;
 mod run;
 mod sidecar;
-mod suspend;

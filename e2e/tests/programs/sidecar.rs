@@ -5,16 +5,21 @@ mod api_examples;
 mod backend_flag;
 mod credentials;
 mod faults;
-mod host_names;
 mod hostile_servers;
-mod memory_limit;
 mod node_fetch;
 mod openapi;
 mod pressure;
 mod private;
+mod privileged {
+    mod memory_limit;
+}
 mod protected_redis;
 mod readme;
 mod reasons;
 mod refusals;
 mod slow_store;
 mod tls;
+mod user_namespaces {
+    mod host_names;
+    mod suspend;
+}

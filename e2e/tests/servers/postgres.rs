@@ -1,8 +1,11 @@
 //! Tests of the `postgres` backend on real servers.
 
+mod alone {
+    mod costs;
+    mod waiters;
+}
 mod cluster;
 mod conformance;
-mod costs;
 mod failovers;
 mod fixture;
 mod heartbeats;
@@ -30,4 +33,3 @@ mod silent_connections;
 mod slow_commits;
 mod standby_waits;
 mod tls;
-mod waiters;

@@ -138,43 +138,47 @@ fn the_page_is_parsed_and_compared() {
     }
 }
 
-#[tokio::test]
-#[ignore = "runs all ten demos twice"]
-async fn every_command_prints_the_documented_output() {
-    let page = include_str!("../../../../docs/demos.md");
-    let examples = parse_examples(page);
+mod privileged {
+    use super::*;
 
-    let dir = create_work_dir();
-    let commands = examples.iter().map(|example| &example.command);
-    let script: Vec<String> = commands
-        .map(|c| format!("{c}\necho '{SEPARATOR}'\n"))
-        .collect();
-    let script = script.concat();
-    std::fs::write(dir.path().join("page.sh"), script).unwrap();
+    #[tokio::test]
+    #[ignore = "runs all ten demos twice"]
+    async fn every_command_prints_the_documented_output() {
+        let page = include_str!("../../../../docs/demos.md");
+        let examples = parse_examples(page);
 
-    let output = run_twice(dir.path()).await;
+        let dir = create_work_dir();
+        let commands = examples.iter().map(|example| &example.command);
+        let script: Vec<String> = commands
+            .map(|c| format!("{c}\necho '{SEPARATOR}'\n"))
+            .collect();
+        let script = script.concat();
+        std::fs::write(dir.path().join("page.sh"), script).unwrap();
 
-    for (round, output) in ["the first time", "the second time"].iter().zip(output) {
-        let separator = format!("{SEPARATOR}\n");
-        let mut parts = output.split(&separator);
-        for ConsoleExample {
-            line,
-            command,
-            expected,
-        } in &examples
-        {
-            let part = parts.next().unwrap_or_default();
-            // Ignore the shell's messages about processes that the commands kill.
-            let lines: Vec<&str> = part
-                .lines()
-                .filter(|l| !l.contains("page.sh: line"))
-                .collect();
+        let output = run_twice(dir.path()).await;
 
-            assert!(
-                lines_match(&lines, expected),
-                "docs/demos.md, line {line}, {round}:\n$ {command}\n--- actual ---\n{part}--- expected ---\n{}\n--- full output ---\n{output}",
-                expected.join("\n")
-            );
+        for (round, output) in ["the first time", "the second time"].iter().zip(output) {
+            let separator = format!("{SEPARATOR}\n");
+            let mut parts = output.split(&separator);
+            for ConsoleExample {
+                line,
+                command,
+                expected,
+            } in &examples
+            {
+                let part = parts.next().unwrap_or_default();
+                // Ignore the shell's messages about processes that the commands kill.
+                let lines: Vec<&str> = part
+                    .lines()
+                    .filter(|l| !l.contains("page.sh: line"))
+                    .collect();
+
+                assert!(
+                    lines_match(&lines, expected),
+                    "docs/demos.md, line {line}, {round}:\n$ {command}\n--- actual ---\n{part}--- expected ---\n{}\n--- full output ---\n{output}",
+                    expected.join("\n")
+                );
+            }
         }
     }
 }

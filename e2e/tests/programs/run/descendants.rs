@@ -24,54 +24,58 @@ fn after_a_loss_leftovers_get_term_and_are_killed_by_the_deadline() {
     assert!(pair.local.path("term").exists());
 }
 
-/// Starts `pawl ARGS` as PID 1 of a new namespace. `unshare` gets the further options `flags`.
-fn start_as_pid_1(fixture: &CliFixture, flags: &[&str], args: &[&str]) -> TestProcess {
-    let mut command = fixture.command("unshare");
-    command.args(["--map-root-user", "--pid", "--kill-child"]);
-    TestProcess::start(command.args(flags).arg(pawl_binary()).args(args))
-}
+mod user_namespaces {
+    use super::*;
 
-#[test]
-fn as_pid_1_it_reaps_other_orphans_without_ending_them_and_forwards_term() {
-    let (fixture, _sidecar) = CliFixture::with_sidecar();
-    let line = "trap 'exit 3' TERM; trap 'echo >> pings' USR1; echo >> terms
-        while :; do sleep 60 & wait; done";
-    let args = ["run", "--standby", "k", "-c", line];
-    let mut unshare = start_as_pid_1(&fixture, &["--mount-proc"], &args);
-    fixture.wait_for_line("terms");
-    let wrapper = eventually("the wrapper", || children(unshare.id()).pop());
-
-    // This is what `kubectl exec` leaves behind.
-    let script = daemon_script("");
-    let mut nsenter = fixture.command("nsenter");
-    nsenter.args(["--user", "--preserve-credentials", "--pid", "--target"]);
-    nsenter.args([&wrapper.as_raw_nonzero().to_string(), "sh", "-c", &script]);
-    TestProcess::start(&mut nsenter).assert_exit(0);
-
-    // Two forwarded signals prove a whole round of the wrapper's loop, in which it saw the orphan.
-    for count in 1..=2 {
-        kill_process(wrapper, Signal::USR1).unwrap();
-        wait_until("a signal arrives", || fixture.read("pings").len() == count);
+    /// Starts `pawl ARGS` as PID 1 of a new namespace. `unshare` gets the further options `flags`.
+    fn start_as_pid_1(fixture: &CliFixture, flags: &[&str], args: &[&str]) -> TestProcess {
+        let mut command = fixture.command("unshare");
+        command.args(["--map-root-user", "--pid", "--kill-child"]);
+        TestProcess::start(command.args(flags).arg(pawl_binary()).args(args))
     }
 
-    // Without the guard, the command's processes become children of the wrapper too.
-    kill_process(find_helper(wrapper, "__guard").unwrap(), Signal::KILL).unwrap();
-    wait_until("the second term", || fixture.read("terms") == "\n\n");
-    assert_eq!(children(wrapper).len(), 3, "orphan, guard and witness");
+    #[test]
+    fn as_pid_1_it_reaps_other_orphans_without_ending_them_and_forwards_term() {
+        let (fixture, _sidecar) = CliFixture::with_sidecar();
+        let line = "trap 'exit 3' TERM; trap 'echo >> pings' USR1; echo >> terms
+            while :; do sleep 60 & wait; done";
+        let args = ["run", "--standby", "k", "-c", line];
+        let mut unshare = start_as_pid_1(&fixture, &["--mount-proc"], &args);
+        fixture.wait_for_line("terms");
+        let wrapper = eventually("the wrapper", || children(unshare.id()).pop());
 
-    fixture.touch("go");
-    wait_until("the orphan is reaped", || children(wrapper).len() == 2);
+        // This is what `kubectl exec` leaves behind.
+        let script = daemon_script("");
+        let mut nsenter = fixture.command("nsenter");
+        nsenter.args(["--user", "--preserve-credentials", "--pid", "--target"]);
+        nsenter.args([&wrapper.as_raw_nonzero().to_string(), "sh", "-c", &script]);
+        TestProcess::start(&mut nsenter).assert_exit(0);
 
-    kill_process(wrapper, Signal::TERM).unwrap();
-    unshare.assert_exit(3);
-}
+        // Two forwarded signals prove a whole round of the wrapper's loop, in which it saw the orphan.
+        for count in 1..=2 {
+            kill_process(wrapper, Signal::USR1).unwrap();
+            wait_until("a signal arrives", || fixture.read("pings").len() == count);
+        }
 
-#[test]
-fn the_proc_of_another_pid_namespace_is_refused() {
-    let (fixture, _sidecar) = CliFixture::with_sidecar();
+        // Without the guard, the command's processes become children of the wrapper too.
+        kill_process(find_helper(wrapper, "__guard").unwrap(), Signal::KILL).unwrap();
+        wait_until("the second term", || fixture.read("terms") == "\n\n");
+        assert_eq!(children(wrapper).len(), 3, "orphan, guard and witness");
 
-    start_as_pid_1(&fixture, &[], &["run", "k", "true"])
-        .assert_exit_with(EXIT_USAGE, "another PID namespace");
+        fixture.touch("go");
+        wait_until("the orphan is reaped", || children(wrapper).len() == 2);
+
+        kill_process(wrapper, Signal::TERM).unwrap();
+        unshare.assert_exit(3);
+    }
+
+    #[test]
+    fn the_proc_of_another_pid_namespace_is_refused() {
+        let (fixture, _sidecar) = CliFixture::with_sidecar();
+
+        start_as_pid_1(&fixture, &[], &["run", "k", "true"])
+            .assert_exit_with(EXIT_USAGE, "another PID namespace");
+    }
 }
 
 #[test]

@@ -184,37 +184,41 @@ async fn lost_while_acquiring_problem() -> String {
     render_problem("lost_while_acquiring", 0, response)
 }
 
-/// The container image has no files besides the program, so the sidecar has the public root
-/// certificates built in. It must report an unknown CA even if the system has no trust store.
-#[test]
-fn an_unknown_ca_is_reported_without_a_system_trust_store() {
-    let identity = CertificateAuthority::new("untrusted").issue(&["localhost"]);
-    let server = RedisServer::start(RedisOptions {
-        tls: Some((None, identity)),
-        ..RedisOptions::default()
-    });
-    let directory = tempfile::tempdir().unwrap();
-    let policy = json!({
-        "apiVersion": "pawl.dev/v1alpha1",
-        "kind": "LockPolicy",
-        "metadata": { "name": "p" },
-        "spec": redis_spec(&server.tls_url()),
-    });
-    std::fs::write(directory.path().join("p.json"), policy.to_string()).unwrap();
+mod user_namespaces {
+    use super::*;
 
-    let hide_trust_store =
-        "mount -t tmpfs none /etc/ssl && exec \"$0\" --check \"$1\" --check-backends";
-    let output = Command::new("unshare")
-        .args(["--mount", "sh", "-c", hide_trust_store])
-        .arg(find("pawl-sidecar").expect("cargo build --workspace --bins"))
-        .arg(directory.path())
-        .env_remove("SSL_CERT_FILE")
-        .env_remove("SSL_CERT_DIR")
-        .output()
-        .unwrap();
+    /// The container image has no files besides the program, so the sidecar has the public root
+    /// certificates built in. It must report an unknown CA even if the system has no trust store.
+    #[test]
+    fn an_unknown_ca_is_reported_without_a_system_trust_store() {
+        let identity = CertificateAuthority::new("untrusted").issue(&["localhost"]);
+        let server = RedisServer::start(RedisOptions {
+            tls: Some((None, identity)),
+            ..RedisOptions::default()
+        });
+        let directory = tempfile::tempdir().unwrap();
+        let policy = json!({
+            "apiVersion": "pawl.dev/v1alpha1",
+            "kind": "LockPolicy",
+            "metadata": { "name": "p" },
+            "spec": redis_spec(&server.tls_url()),
+        });
+        std::fs::write(directory.path().join("p.json"), policy.to_string()).unwrap();
 
-    let text = String::from_utf8_lossy(&output.stdout);
-    assert!(text.contains("(unknown_ca)"), "{text} {output:?}");
+        let hide_trust_store =
+            "mount -t tmpfs none /etc/ssl && exec \"$0\" --check \"$1\" --check-backends";
+        let output = Command::new("unshare")
+            .args(["--mount", "sh", "-c", hide_trust_store])
+            .arg(find("pawl-sidecar").expect("cargo build --workspace --bins"))
+            .arg(directory.path())
+            .env_remove("SSL_CERT_FILE")
+            .env_remove("SSL_CERT_DIR")
+            .output()
+            .unwrap();
+
+        let text = String::from_utf8_lossy(&output.stdout);
+        assert!(text.contains("(unknown_ca)"), "{text} {output:?}");
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -118,20 +118,24 @@ async fn a_sidecar_receives_no_events_for_the_locks_of_others() {
     assert!(sent < 50, "{sent} events");
 }
 
-#[tokio::test]
-#[ignore = "runs 60 sidecars for half a minute"]
-async fn idle_standbys_cause_little_traffic() {
-    let server = EtcdServer::start();
-    let measure = async |replicas| {
-        let proxy = TcpProxy::start(server.port()).await;
-        let endpoint = format!("http://127.0.0.1:{}", proxy.port());
-        let spec = json!({"backend": {"etcd": {"endpoints": [endpoint]}}});
-        idle_traffic(&proxy, replicas, async || {
-            SidecarProcess::start(&spec).await
-        })
-        .await
-    };
+mod alone {
+    use super::*;
 
-    let (ten, fifty) = tokio::join!(measure(10), measure(50));
-    assert!(ten <= 50 && fifty <= 400, "{ten} and {fifty} kB/s");
+    #[tokio::test]
+    #[ignore = "runs 60 sidecars for half a minute"]
+    async fn idle_standbys_cause_little_traffic() {
+        let server = EtcdServer::start();
+        let measure = async |replicas| {
+            let proxy = TcpProxy::start(server.port()).await;
+            let endpoint = format!("http://127.0.0.1:{}", proxy.port());
+            let spec = json!({"backend": {"etcd": {"endpoints": [endpoint]}}});
+            idle_traffic(&proxy, replicas, async || {
+                SidecarProcess::start(&spec).await
+            })
+            .await
+        };
+
+        let (ten, fifty) = tokio::join!(measure(10), measure(50));
+        assert!(ten <= 50 && fifty <= 400, "{ten} and {fifty} kB/s");
+    }
 }

@@ -104,54 +104,58 @@ async fn a_cycle_takes_two_requests() {
     );
 }
 
-/// Many holds are renewed by one write, watched by one request and read by one list.
-#[tokio::test]
-async fn many_holds_cost_few_requests() {
-    let namespace = TestNamespace::new(shared_server()).await;
-    let api_proxy = ApiProxy::start(namespace.server).await;
-    let a = namespace.spawn_backend_behind(&api_proxy);
+mod alone {
+    use super::*;
 
-    // Behind the acquires, the first sweep could end so late that its write would be counted.
-    wait_for("the first sweep to end")
-        .until(async || {
-            let leases = namespace.list_leases().await.into_iter();
-            let mut annotations = leases.filter_map(|it| it.metadata.annotations).flatten();
-            annotations.any(|(_, value)| value.contains(r#""isRunning":false"#))
-        })
-        .await;
+    /// Many holds are renewed by one write, watched by one request and read by one list.
+    #[tokio::test]
+    async fn many_holds_cost_few_requests() {
+        let namespace = TestNamespace::new(shared_server()).await;
+        let api_proxy = ApiProxy::start(namespace.server).await;
+        let a = namespace.spawn_backend_behind(&api_proxy);
 
-    let ttl = Duration::from_secs(15);
-    let acquire_key = async |number: u32| {
-        let hold = attempt(ttl).with_key(&format!("key/{number}"));
-        (a.expect_granted(&hold).await.token, hold)
-    };
-    let holds = join_all((0..100).map(acquire_key)).await;
+        // Behind the acquires, the first sweep could end so late that its write would be counted.
+        wait_for("the first sweep to end")
+            .until(async || {
+                let leases = namespace.list_leases().await.into_iter();
+                let mut annotations = leases.filter_map(|it| it.metadata.annotations).flatten();
+                annotations.any(|(_, value)| value.contains(r#""isRunning":false"#))
+            })
+            .await;
 
-    for round in 0..5 {
-        let renewals = holds.iter().map(|(token, hold)| a.renew(hold, *token));
-        for renewed in join_all(renewals).await {
-            assert_extended(renewed);
+        let ttl = Duration::from_secs(15);
+        let acquire_key = async |number: u32| {
+            let hold = attempt(ttl).with_key(&format!("key/{number}"));
+            (a.expect_granted(&hold).await.token, hold)
+        };
+        let holds = join_all((0..100).map(acquire_key)).await;
+
+        for round in 0..5 {
+            let renewals = holds.iter().map(|(token, hold)| a.renew(hold, *token));
+            for renewed in join_all(renewals).await {
+                assert_extended(renewed);
+            }
+            // The first renewal of each hold writes its record, so the first round is not counted.
+            if round == 0 {
+                api_proxy.take_counts();
+            }
+            sleep(ttl / 5).await;
         }
-        // The first renewal of each hold writes its record, so the first round is not counted.
-        if round == 0 {
-            api_proxy.take_counts();
-        }
-        sleep(ttl / 5).await;
+
+        let counts = api_proxy.take_counts();
+        assert_eq!(sum_requests(&counts, &["PUT", "POST"]), 4, "{counts:?}");
+        assert!(sum_requests(&counts, &["GET", "WATCH"]) <= 6, "{counts:?}");
     }
 
-    let counts = api_proxy.take_counts();
-    assert_eq!(sum_requests(&counts, &["PUT", "POST"]), 4, "{counts:?}");
-    assert!(sum_requests(&counts, &["GET", "WATCH"]) <= 6, "{counts:?}");
-}
+    #[tokio::test]
+    #[ignore = "runs 30 sidecars for half a minute"]
+    async fn idle_standbys_cause_little_traffic() {
+        let server = shared_server();
+        let proxy = TcpProxy::start(server.port()).await;
+        let url = format!("https://127.0.0.1:{}", proxy.port());
 
-#[tokio::test]
-#[ignore = "runs 30 sidecars for half a minute"]
-async fn idle_standbys_cause_little_traffic() {
-    let server = shared_server();
-    let proxy = TcpProxy::start(server.port()).await;
-    let url = format!("https://127.0.0.1:{}", proxy.port());
-
-    let start = async || start_sidecar(server, &url, Duration::from_secs(10)).await;
-    let traffic = idle_traffic(&proxy, 30, start).await;
-    assert!(traffic <= 200, "{traffic} kB/s");
+        let start = async || start_sidecar(server, &url, Duration::from_secs(10)).await;
+        let traffic = idle_traffic(&proxy, 30, start).await;
+        assert!(traffic <= 200, "{traffic} kB/s");
+    }
 }

@@ -142,66 +142,70 @@ async fn concurrent_renewals_share_a_statement() {
     }
 }
 
-/// A batch of acquires or releases does not wait for a locked row, so the other keys get their
-/// responses immediately. Nor are the renewals of those keys delayed.
-#[tokio::test]
-async fn a_locked_row_delays_no_other_key() {
-    const KEYS: usize = 40;
-    const BUSY_KEYS: usize = 20;
-    const LOCKED_INDEX: usize = BUSY_KEYS + 3;
-    let server = Arc::new(PostgresServer::start(PostgresOptions::default()));
-    for mode in MODES {
-        let [a, b] = [(); 2].map(|()| spawn_backend_with_long_timeouts(&server, mode));
-        release_all(&a, try_acquire_all(&a, mode, KEYS).await).await;
-        let busy = try_acquire_all(&b, mode, BUSY_KEYS).await;
-        assert_eq!(busy.len(), BUSY_KEYS);
+mod alone {
+    use super::*;
 
-        let requests: Vec<_> = (0..KEYS)
-            .map(|n| acquire_request(&format!("{mode:?}/{n}")))
-            .collect();
-        let locker = lock_row(&server, &requests[LOCKED_INDEX].key).await;
-        let tries = requests.iter().map(async |hold| {
-            let acquired = a.acquire(hold).await;
-            let is_prompt = !locker.is_finished();
-            (acquired, is_prompt)
-        });
-        let renewals = async {
-            sleep(Duration::from_millis(100)).await;
-            let renewals = busy
-                .iter()
-                .map(|(hold, granted)| b.renew_until_response(hold, granted.token));
-            let renewed = join_all(renewals).await;
-            assert!(renewed.iter().all(|renewed| *renewed == EXTENDED));
-            assert!(!locker.is_finished(), "{mode:?}: the renewals waited");
-        };
-        let (results, ()) = tokio::join!(join_all(tries), renewals);
+    /// A batch of acquires or releases does not wait for a locked row, so the other keys get their
+    /// responses immediately. Nor are the renewals of those keys delayed.
+    #[tokio::test]
+    async fn a_locked_row_delays_no_other_key() {
+        const KEYS: usize = 40;
+        const BUSY_KEYS: usize = 20;
+        const LOCKED_INDEX: usize = BUSY_KEYS + 3;
+        let server = Arc::new(PostgresServer::start(PostgresOptions::default()));
+        for mode in MODES {
+            let [a, b] = [(); 2].map(|()| spawn_backend_with_long_timeouts(&server, mode));
+            release_all(&a, try_acquire_all(&a, mode, KEYS).await).await;
+            let busy = try_acquire_all(&b, mode, BUSY_KEYS).await;
+            assert_eq!(busy.len(), BUSY_KEYS);
 
-        let mut held = Vec::new();
-        for (n, (hold, (acquired, is_prompt))) in requests.iter().zip(results).enumerate() {
-            let AcquireResponse::Granted(granted) = acquired else {
-                assert!(n < BUSY_KEYS, "{mode:?}: key {n}: {acquired:?}");
-                continue;
+            let requests: Vec<_> = (0..KEYS)
+                .map(|n| acquire_request(&format!("{mode:?}/{n}")))
+                .collect();
+            let locker = lock_row(&server, &requests[LOCKED_INDEX].key).await;
+            let tries = requests.iter().map(async |hold| {
+                let acquired = a.acquire(hold).await;
+                let is_prompt = !locker.is_finished();
+                (acquired, is_prompt)
+            });
+            let renewals = async {
+                sleep(Duration::from_millis(100)).await;
+                let renewals = busy
+                    .iter()
+                    .map(|(hold, granted)| b.renew_until_response(hold, granted.token));
+                let renewed = join_all(renewals).await;
+                assert!(renewed.iter().all(|renewed| *renewed == EXTENDED));
+                assert!(!locker.is_finished(), "{mode:?}: the renewals waited");
             };
-            assert!(n >= BUSY_KEYS, "{mode:?}: key {n} has two holders");
-            assert!(
-                is_prompt || n == LOCKED_INDEX,
-                "{mode:?}: acquire of key {n}"
-            );
-            held.push((hold, granted));
-        }
-        locker.join().expect("the row should be unlocked");
+            let (results, ()) = tokio::join!(join_all(tries), renewals);
 
-        let locker = lock_row(&server, &requests[LOCKED_INDEX].key).await;
-        let releases = held.iter().map(async |(hold, granted)| {
-            a.expect_released(hold, granted.token).await;
-            if hold.key != requests[LOCKED_INDEX].key {
-                b.acquire_until_granted(&acquire_request(hold.key.as_str()))
-                    .await;
-                assert!(!locker.is_finished(), "{mode:?}: {} waited", hold.key);
+            let mut held = Vec::new();
+            for (n, (hold, (acquired, is_prompt))) in requests.iter().zip(results).enumerate() {
+                let AcquireResponse::Granted(granted) = acquired else {
+                    assert!(n < BUSY_KEYS, "{mode:?}: key {n}: {acquired:?}");
+                    continue;
+                };
+                assert!(n >= BUSY_KEYS, "{mode:?}: key {n} has two holders");
+                assert!(
+                    is_prompt || n == LOCKED_INDEX,
+                    "{mode:?}: acquire of key {n}"
+                );
+                held.push((hold, granted));
             }
-        });
-        join_all(releases).await;
-        locker.join().expect("the row should be unlocked");
+            locker.join().expect("the row should be unlocked");
+
+            let locker = lock_row(&server, &requests[LOCKED_INDEX].key).await;
+            let releases = held.iter().map(async |(hold, granted)| {
+                a.expect_released(hold, granted.token).await;
+                if hold.key != requests[LOCKED_INDEX].key {
+                    b.acquire_until_granted(&acquire_request(hold.key.as_str()))
+                        .await;
+                    assert!(!locker.is_finished(), "{mode:?}: {} waited", hold.key);
+                }
+            });
+            join_all(releases).await;
+            locker.join().expect("the row should be unlocked");
+        }
     }
 }
 

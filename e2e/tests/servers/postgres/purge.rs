@@ -278,36 +278,40 @@ fn a_second_failover_may_lose_65_000_grants_of_a_key() {
     assert!(shifted.use_key() > lost);
 }
 
-#[tokio::test]
-async fn a_sidecar_deletes_keys_faster_than_it_can_create_them() {
-    const KEYS: u32 = 10_000;
-    let server = PostgresServer::start(PostgresOptions::default());
-    let sidecar = spawn_backend_at(&server, PostgresMode::Advisory);
+mod alone {
+    use super::*;
 
-    let start = Instant::now();
-    let use_key = async |number| {
-        let hold = acquire_request(&format!("k{number}"));
-        let token = sidecar.acquire_until_granted(&hold).await.token;
-        sidecar.release(&hold, token).await;
-    };
-    stream::iter(0..KEYS)
-        .map(&use_key)
-        .buffer_unordered(128)
-        .count()
-        .await;
-    let creation = start.elapsed();
+    #[tokio::test]
+    async fn a_sidecar_deletes_keys_faster_than_it_can_create_them() {
+        const KEYS: u32 = 10_000;
+        let server = PostgresServer::start(PostgresOptions::default());
+        let sidecar = spawn_backend_at(&server, PostgresMode::Advisory);
 
-    server.sql(AGE_FREE_KEYS);
-    let start = Instant::now();
-    // A higher maximum ttl starts the next purge at once.
-    sidecar.backend.set_ttls(ttl(LONG_TTL), ttl(HOUR));
-    wait_for("all keys to be deleted")
-        .within(creation)
-        .every(creation / 20)
-        .until(async || server.select_number("SELECT count(*) FROM pawl.locks") == 0)
-        .await;
-    println!(
-        "{KEYS} keys: created in {creation:?}, deleted in {:?}",
-        start.elapsed()
-    );
+        let start = Instant::now();
+        let use_key = async |number| {
+            let hold = acquire_request(&format!("k{number}"));
+            let token = sidecar.acquire_until_granted(&hold).await.token;
+            sidecar.release(&hold, token).await;
+        };
+        stream::iter(0..KEYS)
+            .map(&use_key)
+            .buffer_unordered(128)
+            .count()
+            .await;
+        let creation = start.elapsed();
+
+        server.sql(AGE_FREE_KEYS);
+        let start = Instant::now();
+        // A higher maximum ttl starts the next purge at once.
+        sidecar.backend.set_ttls(ttl(LONG_TTL), ttl(HOUR));
+        wait_for("all keys to be deleted")
+            .within(creation)
+            .every(creation / 20)
+            .until(async || server.select_number("SELECT count(*) FROM pawl.locks") == 0)
+            .await;
+        println!(
+            "{KEYS} keys: created in {creation:?}, deleted in {:?}",
+            start.elapsed()
+        );
+    }
 }

@@ -195,12 +195,16 @@ async fn an_expired_hold_does_not_end_the_session() {
         .await;
 }
 
-/// All packets between the sidecar and the server are dropped. The holder loses the key at its
-/// deadline, and the server closes the session soon afterwards.
-#[test]
-fn a_silent_partition_frees_keys_after_the_deadline() {
-    for seconds in [1, 2, 5] {
-        assert_partition_frees_key(Duration::from_secs(seconds));
+mod privileged {
+    use super::*;
+
+    /// All packets between the sidecar and the server are dropped. The holder loses the key at its
+    /// deadline, and the server closes the session soon afterwards.
+    #[test]
+    fn a_silent_partition_frees_keys_after_the_deadline() {
+        for seconds in [1, 2, 5] {
+            assert_partition_frees_key(Duration::from_secs(seconds));
+        }
     }
 }
 

@@ -9,16 +9,20 @@ use serde_json::json;
 use super::fixture::{TICK, shared_server, spawn_backend_at, unique_scope};
 use crate::scenarios::standbys::{a_poll_finds_a_release, idle_traffic};
 
-#[tokio::test]
-#[ignore = "runs 50 sidecars for half a minute"]
-async fn idle_standbys_cause_little_traffic() {
-    let server = ZookeeperServer::start(TICK);
-    let proxy = TcpProxy::start(server.port()).await;
-    let address = format!("127.0.0.1:{}", proxy.port());
-    let spec = json!({"backend": {"zookeeper": {"servers": [address]}}});
+mod alone {
+    use super::*;
 
-    let traffic = idle_traffic(&proxy, 50, async || SidecarProcess::start(&spec).await).await;
-    assert!(traffic <= 400, "{traffic} kB/s");
+    #[tokio::test]
+    #[ignore = "runs 50 sidecars for half a minute"]
+    async fn idle_standbys_cause_little_traffic() {
+        let server = ZookeeperServer::start(TICK);
+        let proxy = TcpProxy::start(server.port()).await;
+        let address = format!("127.0.0.1:{}", proxy.port());
+        let spec = json!({"backend": {"zookeeper": {"servers": [address]}}});
+
+        let traffic = idle_traffic(&proxy, 50, async || SidecarProcess::start(&spec).await).await;
+        assert!(traffic <= 400, "{traffic} kB/s");
+    }
 }
 
 #[tokio::test]

@@ -25,7 +25,7 @@ fn time_spent_suspended_counts() {
     let output = Command::new("unshare")
         .args(["--user", "--map-root-user", "--time", "--boottime", "86400"])
         .arg(env::current_exe().unwrap())
-        .args(["--exact", "suspend::time_spent_suspended_counts"])
+        .arg("suspend::time_spent_suspended_counts")
         .env(IN_NAMESPACE_ENV, "1")
         .output()
         .unwrap();

@@ -20,7 +20,7 @@ use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
 use tokio_postgres::NoTls;
 
-use super::fixture::{start_sidecar, wait_for_waiters};
+use crate::postgres::fixture::{start_sidecar, wait_for_waiters};
 
 /// Starts a server that does no work of its own, and lets a sidecar create the schema.
 async fn start_quiet_server() -> PostgresServer {

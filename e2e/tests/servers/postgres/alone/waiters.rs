@@ -17,7 +17,7 @@ use pawl_e2e::{
 };
 use tokio::time::sleep;
 
-use super::fixture::{start_sidecar, wait_for_waiters};
+use crate::postgres::fixture::{start_sidecar, wait_for_waiters};
 
 const WAITERS: u64 = 200;
 
