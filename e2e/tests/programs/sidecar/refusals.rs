@@ -208,7 +208,7 @@ mod user_namespaces {
         let hide_trust_store =
             "mount -t tmpfs none /etc/ssl && exec \"$0\" --check \"$1\" --check-backends";
         let output = Command::new("unshare")
-            .args(["--mount", "sh", "-c", hide_trust_store])
+            .args(["--map-root-user", "--mount", "sh", "-c", hide_trust_store])
             .arg(find("pawl-sidecar").expect("cargo build --workspace --bins"))
             .arg(directory.path())
             .env_remove("SSL_CERT_FILE")

@@ -3,7 +3,7 @@
 
 use std::{
     fs,
-    net::{TcpListener, TcpStream, UdpSocket},
+    net::{TcpListener, TcpStream},
     process::Command,
 };
 
@@ -17,16 +17,28 @@ use pawl_e2e::{
 use serde_json::{Value, json};
 
 /// A loopback address at which no name server runs, so that look-ups fail immediately.
-const ABSENT_NAME_SERVER: &str = "127.0.53.1";
+const NAME_SERVER: &str = "127.0.53.1";
+
+/// A prefix for a command, which gives it a name server that never responds. The resolver always
+/// uses port 53, which an ordinary user can bind only in a network namespace of their own.
+const WITH_SILENT_NAME_SERVER: &str = r#"unshare --net python3 -c '
+import os, socket, subprocess, sys
+subprocess.run(["ip", "link", "set", "lo", "up"], check=True)
+server = socket.socket(type=socket.SOCK_DGRAM)
+server.bind(("", 53))
+server.set_inheritable(True)
+os.execv(sys.argv[1], sys.argv[1:])'"#;
 
 /// Runs `--check --check-backends` on one policy for each of the `backends`, and returns the
-/// report's line for each. `server.test.` is the only name that resolves without `name_server`.
-fn check(backends: &[Value], name_server: &str, authority: &str) -> Vec<String> {
+/// report's line for each. `server.test.` is the only name that resolves without a name server.
+/// `prefix` is a shell command that starts the sidecar, or empty.
+fn check(backends: &[Value], prefix: &str, authority: &str) -> Vec<String> {
     let dir = tempfile::tempdir().unwrap();
     let write = |name: &str, text: &str| fs::write(dir.path().join(name), text).unwrap();
 
     write("hosts", "127.0.0.1 server.test.\n127.0.0.2 server.test.\n");
-    write("resolv.conf", &format!("nameserver {name_server}\n"));
+    write("resolv.conf", &format!("nameserver {NAME_SERVER}\n"));
+    write("nsswitch.conf", "hosts: files dns\n");
     write("ca.crt", authority);
     let kubeconfig = json!({
         "current-context": "test",
@@ -45,10 +57,12 @@ fn check(backends: &[Value], name_server: &str, authority: &str) -> Vec<String> 
         write(&format!("p{index}.json"), &policy.to_string());
     }
 
-    let script = "mount --bind hosts /etc/hosts && mount --bind resolv.conf /etc/resolv.conf \
-                  && exec \"$0\" --check . --check-backends";
+    let script = format!(
+        "for file in hosts resolv.conf nsswitch.conf; do mount --bind $file /etc/$file; done
+         exec {prefix} \"$0\" --check . --check-backends"
+    );
     let output = Command::new("unshare")
-        .args(["--mount", "sh", "-c", script])
+        .args(["--map-root-user", "--mount", "sh", "-ec", &script])
         .arg(find("pawl-sidecar").expect("cargo build --workspace --bins"))
         .current_dir(dir.path())
         .envs([("KUBECONFIG", "kubeconfig"), ("SSL_CERT_FILE", "ca.crt")])
@@ -65,7 +79,7 @@ fn check(backends: &[Value], name_server: &str, authority: &str) -> Vec<String> 
 }
 
 /// Asserts that every backend reports the look-up of an unknown name, and gives `cause` for it.
-fn assert_lookups_fail(name_server: &str, cause: &str) {
+fn assert_lookups_fail(prefix: &str, cause: &str) {
     let nodes = [1, 2, 3].map(|port| json!({"url": format!("redis://unknown.test.:{port}")}));
     let backends = [
         json!({"redis": {"url": "redis://unknown.test."}}),
@@ -81,24 +95,19 @@ fn assert_lookups_fail(name_server: &str, cause: &str) {
 
     let authority = CertificateAuthority::new("Test").certificate();
     let expected = format!("the host name unknown.test. cannot be resolved ({cause}");
-    for line in check(&backends, name_server, &authority) {
+    for line in check(&backends, prefix, &authority) {
         assert!(line.contains(&expected), "{line}");
     }
 }
 
 #[test]
 fn every_backend_reports_a_failed_lookup() {
-    assert_lookups_fail(ABSENT_NAME_SERVER, "");
+    assert_lookups_fail("", "");
 }
 
 #[test]
 fn every_backend_reports_a_lookup_that_hangs() {
-    // The resolver always uses port 53, so take the first loopback address at which it is free.
-    let mut sockets = (2..255).map(|host| UdpSocket::bind(format!("127.0.53.{host}:53")));
-    let silent_server = sockets.find_map(Result::ok).expect("port 53 can be bound");
-
-    let address = silent_server.local_addr().unwrap().ip();
-    assert_lookups_fail(&address.to_string(), "no response from DNS");
+    assert_lookups_fail(WITH_SILENT_NAME_SERVER, "no response from DNS");
 }
 
 #[test]
@@ -111,7 +120,7 @@ fn a_name_with_a_final_dot_matches_a_certificate_without_one() {
 
     let url = format!("rediss://server.test.:{}", server.tls_port());
     let backend = json!({"redis": {"url": url}});
-    let lines = check(&[backend], ABSENT_NAME_SERVER, &authority.certificate());
+    let lines = check(&[backend], "", &authority.certificate());
     assert!(lines[0].contains("which grants locks"), "{lines:?}");
 }
 
@@ -141,7 +150,7 @@ fn a_silent_first_address_is_skipped() {
 
         let server = format!("server.test.:{}", address.port());
         let backend = template.to_string().replace("SERVER", &server);
-        check(&[backend.parse().unwrap()], ABSENT_NAME_SERVER, &authority);
+        check(&[backend.parse().unwrap()], "", &authority);
         second.accept().is_err()
     };
 
