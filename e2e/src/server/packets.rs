@@ -11,8 +11,6 @@
 
 use std::process::Command;
 
-use rustix::process::getuid;
-
 /// The environment variable that marks the child process inside the network namespace.
 const IN_NAMESPACE_ENV: &str = "PAWL_OWN_NETWORK";
 
@@ -40,7 +38,8 @@ pub struct PacketLoss(Vec<String>);
 /// This re-executes the test binary in a new namespace, where it calls `test`, and returns once
 /// that child process has passed. `name` is the name of the test, prefixed with `module_path!()`.
 ///
-/// Without root privileges, `test` runs in this process and receives `None`.
+/// If the machine permits no network namespace, `test` runs in this process and receives `None`.
+/// With `CI` set, that is a failure.
 ///
 /// # Panics
 /// If the test fails, or `unshare`, `ip` or `iptables` (Debian's util-linux, iproute2 and iptables)
@@ -61,8 +60,10 @@ pub fn in_network_namespace(name: &str, test: impl FnOnce(Option<PacketFilter>))
         return test(Some(PacketFilter(())));
     }
 
-    if !getuid().is_root() {
-        eprintln!("{name}: without root no packets are dropped; data is delayed instead");
+    if let Err(refusal) = probe_network_namespaces() {
+        let is_ci = std::env::var_os("CI").is_some_and(|value| !value.is_empty());
+        assert!(!is_ci, "CI must be able to drop packets: {refusal}");
+        eprintln!("{name}: data is delayed, because packets cannot be dropped: {refusal}");
         return test(None);
     }
 
@@ -92,6 +93,21 @@ pub fn in_network_namespace(name: &str, test: impl FnOnce(Option<PacketFilter>))
         status.success(),
         "{name} failed in its own network: {status}"
     );
+}
+
+/// Checks that this process may create and configure a network namespace, which root in a container
+/// may not. `scripts/test` announces the result of the same probe.
+fn probe_network_namespaces() -> Result<(), String> {
+    let output = Command::new("unshare")
+        .args(["--net", "setpriv", "--inh-caps", "+net_admin", "true"])
+        .output()
+        .unwrap_or_else(|error| panic!("unshare of util-linux cannot be run: {error}"));
+
+    if output.status.success() {
+        Ok(())
+    } else {
+        Err(String::from_utf8_lossy(&output.stderr).trim().to_owned())
+    }
 }
 
 impl PacketFilter {

@@ -11,8 +11,6 @@ use std::{
     process::Command,
 };
 
-use rustix::process::getuid;
-
 /// The command that installs missing programs.
 const INSTALL_COMMAND: &str = "apt-get install iproute2";
 
@@ -28,13 +26,8 @@ impl VethLink {
     /// Creates the namespace and the link.
     ///
     /// # Panics
-    /// If this process is not root, or `ip` is missing.
+    /// If this process may not create them, or `ip` is missing.
     pub fn create() -> Self {
-        assert!(
-            getuid().is_root(),
-            "a network namespace needs root: run this test as root"
-        );
-
         let id: u16 = rand::random();
         let [high, low] = id.to_be_bytes();
         let link = Self {

@@ -5,6 +5,7 @@ use std::{
     fs,
     net::{TcpListener, TcpStream},
     process::Command,
+    thread,
 };
 
 use pawl_e2e::{
@@ -125,7 +126,6 @@ fn a_name_with_a_final_dot_matches_a_certificate_without_one() {
 }
 
 #[test]
-#[ignore = "waits until the checks time out"]
 fn a_silent_first_address_is_skipped() {
     let templates = [
         json!({"redis": {"url": "redis://SERVER"}}),
@@ -138,7 +138,7 @@ fn a_silent_first_address_is_skipped() {
     ];
     let authority = CertificateAuthority::new("Test").certificate();
 
-    let is_stuck = |template: &&Value| {
+    let assert_skipped = |template: &Value| {
         // The kernel drops further connection requests while the backlog is full.
         let first = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = first.local_addr().unwrap();
@@ -151,9 +151,13 @@ fn a_silent_first_address_is_skipped() {
         let server = format!("server.test.:{}", address.port());
         let backend = template.to_string().replace("SERVER", &server);
         check(&[backend.parse().unwrap()], "", &authority);
-        second.accept().is_err()
+        assert!(second.accept().is_ok(), "{template} is stuck");
     };
 
-    let stuck: Vec<_> = templates.iter().filter(is_stuck).collect();
-    assert!(stuck.is_empty(), "{stuck:?}");
+    // Each check takes seconds to time out.
+    thread::scope(|scope| {
+        for template in &templates {
+            scope.spawn(move || assert_skipped(template));
+        }
+    });
 }
