@@ -186,6 +186,7 @@ mod essential {
         primary.kill();
         promote(&replica);
         let promoted = open_backend_at(replica.url());
+        promoted.expect_busy(&attempt()).await;
         assert_extended(promoted.renew(&hold, granted.token).await);
     }
 }

@@ -7,13 +7,15 @@ use pawl_e2e::{
     harness::wait_for, http::HttpConnection, server::redlock::RedisNodes, sidecar::SidecarProcess,
 };
 use serde_json::json;
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
 const CONTENDERS: usize = 10;
 /// The ttl is longer than [`MAX_FREE_TIME`], so that no grant can be the result of an expiry.
 const TTL: Duration = Duration::from_secs(5);
 /// How long the key may be free while a contender waits.
 const MAX_FREE_TIME: Duration = Duration::from_secs(3);
+/// How long each contender holds the key, so that a second holder would overlap with it.
+const HOLD_TIME: Duration = Duration::from_millis(100);
 
 /// Starts a sidecar, waits until its nodes count towards the quorum, and returns it with a
 /// connection to it.
@@ -60,6 +62,7 @@ async fn contenders_that_split_the_vote_are_all_served() {
             let lease = connection.acquire(&path, r#"{"wait": "30s"}"#).await;
             let lease = lease.unwrap_or_else(|error| panic!("{error}: {}", sidecar.log()));
             let granted_after = start.elapsed();
+            sleep(HOLD_TIME).await;
             connection.release(&lease.id).await.unwrap();
             let released_after = start.elapsed();
             // Keep the sidecar running, so that its exit cannot be what frees the key.
@@ -84,8 +87,13 @@ async fn contenders_that_split_the_vote_are_all_served() {
 
     assert!(times[0] <= MAX_FREE_TIME, "{times:?}");
     for pair in served.windows(2) {
-        let (_, released_after, _) = &pair[0];
+        let (granted_after, released_after, _) = &pair[0];
         let (next_granted_after, ..) = &pair[1];
+        assert!(
+            *next_granted_after >= *granted_after + HOLD_TIME,
+            "the key had two holders: {times:?}"
+        );
+
         let free_for = next_granted_after.saturating_sub(*released_after);
         assert!(
             free_for <= MAX_FREE_TIME,

@@ -89,7 +89,11 @@ async fn contended_leases_survive_the_loss_of_a_node() {
         let tries = sidecars
             .iter()
             .map(|it| call(it, "POST", &path, r#"{"ttl":"50s"}"#));
-        for (sidecar, response) in sidecars.iter().zip(join_all(tries).await) {
+        let responses = join_all(tries).await;
+        let winners = responses.iter().filter(|it| it.status == 200).count();
+        assert!(winners <= 1, "key/{key} has {winners} holders");
+
+        for (sidecar, response) in sidecars.iter().zip(responses) {
             if let Some(id) = response.body["leaseId"].as_str() {
                 leases.push((sidecar, format!("/v1/leases/{id}/renew")));
             }

@@ -32,9 +32,12 @@ async fn acquire_after_release(
 
     body["wait"] = "20s".into();
     let body = body.to_string();
-    let (grant, released_at) = tokio::join!(call(waiter, "POST", path, &body), release);
+    let acquire = async { (call(waiter, "POST", path, &body).await, Instant::now()) };
+    let ((grant, granted_at), released_at) = tokio::join!(acquire, release);
 
     assert_eq!(grant.status, 200, "{grant:?}");
+    assert!(granted_at >= released_at, "{busy} had two holders");
+
     let remaining = Duration::from_millis(grant.body["expiresInMs"].as_u64().unwrap());
     assert!(remaining >= TTL * 9 / 20, "{path} {body}: {remaining:?}");
     (grant.body, released_at)

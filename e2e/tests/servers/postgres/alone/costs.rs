@@ -1,7 +1,11 @@
 //! Limits on what the server does for an operation. Its cost must depend on its own key, and not on
 //! the number of sidecars or on history.
 
-use std::{cell::RefCell, fs, time::Duration};
+use std::{
+    cell::{Cell, RefCell},
+    fs,
+    time::Duration,
+};
 
 use futures::future::join_all;
 use pawl_backends::postgres::PostgresMode;
@@ -45,13 +49,16 @@ async fn start_sidecars(url: &str, mode: PostgresMode, count: usize) -> Vec<Side
 async fn take_turns(sidecars: &[SidecarProcess], hold_ms: u64, turns: usize) -> Vec<i32> {
     let path = SidecarProcess::lock_path("hot");
     let grants = RefCell::new(Vec::new());
+    let is_held = Cell::new(false);
 
     join_all(sidecars.iter().map(async |sidecar| {
         let mut caller = sidecar.connect().await.unwrap();
         for _ in 0..turns {
             let lease = caller.acquire(&path, "").await.unwrap();
+            assert!(!is_held.replace(true), "the key has two holders");
             grants.borrow_mut().push(sidecar.pid());
             sleep(Duration::from_millis(hold_ms)).await;
+            is_held.set(false);
             caller.release(&lease.id).await.unwrap();
         }
     }))
@@ -229,6 +236,7 @@ async fn an_idle_standby_writes_rarely_and_stays_queued() {
         &SidecarProcess::lock_path("leader"),
         "",
     );
+    wait_for_waiters(&server, 1).await;
     server.sql("SELECT pawl.purge(1)");
     sleep(Duration::from_secs(4)).await;
 
