@@ -153,7 +153,7 @@ impl<S: Store> CasBackend<S> {
                 .local
                 .decide(key, snapshot.as_ref(), context, &mut apply);
             let decision = decision.map_err(|error| {
-                let message = format!("the lock {key} cannot be written: {error}");
+                let message = format!("cannot update the lock {key}: {error}");
                 BackendError::not_applied(ErrorCategory::Full, message).with_reason(RECORD_FULL)
             })?;
 
@@ -216,7 +216,9 @@ impl<S: Store> CasBackend<S> {
             }
         }
 
-        let message = format!("too many sidecars write the lock {key} at once");
+        let message = format!(
+            "cannot update the lock {key}: too many sidecars are writing to it concurrently"
+        );
         Err(BackendError::not_applied(
             ErrorCategory::Unavailable,
             message,
@@ -524,8 +526,8 @@ impl<S: Store> Backend for CasBackend<S> {
 /// It does not advise a deletion, because sidecars of another version may rely on the record.
 pub(super) fn unreadable_record_error(location: &str, error: &RecordParseError) -> BackendError {
     let message = format!(
-        "{location} cannot be used and is left unchanged, because {error}: upgrade this sidecar, \
-         or see docs/compatibility.md"
+        "cannot use {location}: {error}; it was left unchanged: upgrade this sidecar, or see \
+         docs/compatibility.md"
     );
     BackendError::not_applied(ErrorCategory::Config, message)
         .with_reason(status_reasons::VERSION_UNSUPPORTED)

@@ -91,7 +91,7 @@ pub(crate) fn rules(
     mismatch_message: &str,
 ) -> Vec<ValidationRule> {
     let password_message =
-        "must not contain a password: put it into the Secret named by credentialsSecretRef";
+        "must not contain a password: move it to the Secret named by credentialsSecretRef";
     let forbidden_host_message = "must not be a link-local address or a metadata service";
 
     vec![

@@ -30,13 +30,13 @@ pub enum PolicyParseError {
     #[error("the document is empty")]
     Empty,
     /// The input contains more than one YAML document.
-    #[error("there is more than one document; write each policy into a file of its own")]
+    #[error("found more than one document; put each policy in its own file")]
     MultipleDocuments,
     /// The input is not valid YAML or JSON, or has a duplicate key.
-    #[error("the document cannot be read: {0}")]
+    #[error("failed to parse the document: {0}")]
     Syntax(String),
     /// The document is well-formed, but is not a valid policy. Contains at least one violation.
-    #[error("the policy is refused: {}", join_violations(.0))]
+    #[error("invalid policy: {}", join_violations(.0))]
     Invalid(Vec<Violation>),
 }
 
@@ -235,7 +235,7 @@ impl<'de> Visitor<'de> for StrictValueVisitor {
         while let Some(key) = entries.next_key::<String>()? {
             if object.contains_key(&key) {
                 return Err(de::Error::custom(format_args!(
-                    "the field {} is duplicated",
+                    "duplicate field {}",
                     key.escape_debug()
                 )));
             }

@@ -211,7 +211,7 @@ mod tests {
         assert!(
             parse(r#""10x""#)
                 .unwrap_err()
-                .contains("only the units h, m, s and ms")
+                .contains("the units are h, m, s and ms")
         );
     }
 

@@ -30,16 +30,17 @@ pub struct KeyPattern {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum KeyPatternError {
     /// The pattern is empty or longer than 253 characters.
-    #[error("a key pattern has 1 to 253 characters")]
+    #[error("a key pattern must be 1 to 253 characters long")]
     Length,
     /// The pattern contains a control character, starts or ends with a slash, or uses `**` other
     /// than as the whole last segment.
     #[error(
-        "a key pattern has no control character and no / at its start or end, and ** only as the last segment"
+        "a key pattern must not contain control characters or start or end with /, and may use ** \
+         only as the last segment"
     )]
     Grammar,
     /// A segment is `.` or `..`.
-    #[error("a key pattern has no segment . or .., since no key has one")]
+    #[error("a key pattern must not contain a . or .. segment, because keys cannot contain one")]
     DotSegment,
 }
 

@@ -57,12 +57,13 @@ pub(crate) fn rules() -> Vec<ValidationRule> {
         ValidationRule::all_strings(
             StringField::List("allow"),
             Matches(GRAMMAR.into()),
-            "must be key patterns: text without control characters and without / at its start or end, with ** only as the last segment",
+            "must be valid key patterns: no control characters, no leading or trailing /, and ** \
+             only as the last segment",
         ),
         ValidationRule::all_strings(
             StringField::List("allow"),
             !Matches(DOT_SEGMENT.into()),
-            "must not have a segment . or .., which no key has",
+            "must not contain a . or .. segment, because keys cannot contain one",
         ),
     ]
 }

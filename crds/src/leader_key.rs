@@ -17,10 +17,10 @@ pub struct LeaderKey {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum LeaderKeyError {
     /// There is no slash.
-    #[error("there is no slash between the policy and the key")]
+    #[error("the slash between the policy and the key is missing")]
     NoSlash,
     /// The part before the first slash is not a policy's name.
-    #[error("the policy's name is invalid: {0}")]
+    #[error("the policy name is invalid: {0}")]
     Policy(InvalidNameError),
     /// The part after the first slash is not a key.
     #[error("the key is invalid: {0}")]

@@ -106,7 +106,7 @@ pub(crate) fn rules() -> Vec<ValidationRule> {
         ValidationRule::new(
             "idle",
             !has("idle") | !has("maxHold") | not_longer_than("idle", "maxHold"),
-            "must not be longer than lease.maxHold, which ends the lease first",
+            "must not be longer than lease.maxHold, which would end the lease first",
         ),
     ]
 }

@@ -23,24 +23,26 @@ use crate::{
     namespaced,
     status = "LockPolicyStatus",
     derive = "PartialEq",
-    doc = "A LockPolicy says which backend keeps the locks of the pods that name it, how long leases live, how callers queue and which keys they may lock.",
+    doc = "A LockPolicy configures locking for the pods that reference it: which backend stores \
+           the locks, how long leases last, how callers queue and which keys they may lock.",
     validation = crate::policy::name_rule(),
     printcolumn(
         name = "Ready",
         type_ = "string",
-        description = "Accepted, backend reachable, and known to every bound sidecar",
+        description = "Whether the policy is accepted, its backend is reachable, and every bound \
+                       sidecar has loaded it",
         json_path = ".status.conditions[?(@.type==\"Ready\")].status"
     ),
     printcolumn(
         name = "Backend",
         type_ = "string",
-        description = "Where the locks are kept",
+        description = "Backend that stores the locks",
         json_path = ".status.backend"
     ),
     printcolumn(
         name = "Order",
         type_ = "string",
-        description = "The order of service for a key",
+        description = "Order in which waiters get a key",
         json_path = ".spec.acquire.order"
     ),
     printcolumn(
@@ -52,7 +54,7 @@ use crate::{
     printcolumn(
         name = "Pods",
         type_ = "integer",
-        description = "Pods that are bound to the policy",
+        description = "Number of pods that are bound to the policy",
         json_path = ".status.pods.bound"
     ),
     printcolumn(
@@ -89,8 +91,8 @@ pub struct LockPolicySpec {
 /// Policy names are DNS labels, because they appear in object, volume and directory names, in URLs,
 /// and in the annotation that lists a pod's policies.
 const NAME_PATTERN: &str = "^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$";
-pub(crate) const INVALID_NAME_MESSAGE: &str =
-    "must be 1 to 63 lower-case letters, digits and -, starting and ending with a letter or digit";
+pub(crate) const INVALID_NAME_MESSAGE: &str = "must be 1 to 63 lower-case letters, digits or \
+    hyphens, and must start and end with a letter or digit";
 
 /// Returns whether `name` is a valid policy name: a DNS label of at most 63 bytes.
 pub fn is_policy_name(name: &str) -> bool {

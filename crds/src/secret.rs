@@ -20,7 +20,7 @@ const KEY_PATTERN: &str = "^[A-Za-z0-9._-]+$";
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct SecretRef {
     /// Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes,
-    /// the sidecar reads the files `tls.crt` and `tls.key` in its secrets directory instead.
+    /// the sidecar reads the `tls.crt` and `tls.key` files in its secrets directory instead.
     #[schemars(length(min = 1, max = 253), regex(pattern = NAME_PATTERN))]
     pub name: String,
 }
@@ -30,21 +30,21 @@ pub struct SecretRef {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct CredentialsSecretRef {
     /// Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes,
-    /// the sidecar reads the files `username` and `password` in its secrets directory instead.
+    /// the sidecar reads the `username` and `password` files in its secrets directory instead.
     #[schemars(length(min = 1, max = 253), regex(pattern = NAME_PATTERN))]
     pub name: String,
-    /// Key of the Secret that contains the user name, and that must then exist. 1 to 253
-    /// characters. If unset, the key `username` is used if the Secret has it.
+    /// Key in the Secret that contains the user name. If set, the key must exist. 1 to 253
+    /// characters. If unset, the `username` key is used if the Secret has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253), regex(pattern = KEY_PATTERN))]
     pub username_key: Option<String>,
-    /// Key of the Secret that contains the password, such as `redis-password`. 1 to 253 characters.
+    /// Key in the Secret that contains the password, such as `redis-password`. 1 to 253 characters.
     /// Default password.
     #[serde(default = "default_password_key")]
     #[schemars(length(min = 1, max = 253), regex(pattern = KEY_PATTERN))]
     pub password_key: String,
-    /// User name to log in with if the Secret has none. For Redis and Postgres, it may stand in the
-    /// URL instead. 1 to 253 characters.
+    /// User name to log in with if the Secret has none. For Redis and Postgres, it can be set in
+    /// the URL instead. 1 to 253 characters.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 253))]
     pub username: Option<String>,
@@ -55,10 +55,10 @@ pub struct CredentialsSecretRef {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct CaSecretRef {
     /// Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes,
-    /// the sidecar reads the file `ca.crt` in its secrets directory instead.
+    /// the sidecar reads the `ca.crt` file in its secrets directory instead.
     #[schemars(length(min = 1, max = 253), regex(pattern = NAME_PATTERN))]
     pub name: String,
-    /// Key of the Secret that contains the certificates. 1 to 253 characters. Default ca.crt.
+    /// Key in the Secret that contains the certificates. 1 to 253 characters. Default ca.crt.
     #[serde(default = "default_ca_key")]
     #[schemars(length(min = 1, max = 253), regex(pattern = KEY_PATTERN))]
     pub key: String,
@@ -78,8 +78,8 @@ fn default_ca_key() -> String {
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
 pub struct TlsSpec {
     /// Secret that contains the trusted certificate authorities (one or more PEM certificates).
-    /// Reloaded when it changes. If unset, the default authorities are used: the system's, or the
-    /// public web's if the system has none.
+    /// Reloaded when it changes. If unset, the system's CAs are used, or the public web CAs if the
+    /// system has none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca_secret_ref: Option<CaSecretRef>,
     /// Secret whose keys `tls.crt` and `tls.key` contain the client certificate and its private key

@@ -67,7 +67,7 @@ fn request_within_limit(
 ) -> ValidationRule {
     let request = format!("requests.{resource}");
     let limit = format!("limits.{resource}");
-    let message = format!("{message_prefix}must not be more than {limit}");
+    let message = format!("{message_prefix}must not exceed {limit}");
 
     let is_unset = !has("requests") | !has("limits") | !has(&request) | !has(&limit);
 

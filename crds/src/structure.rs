@@ -100,7 +100,7 @@ fn check_items(schema: &Value, list: &mut [Value], path: &str, violations: &mut 
     for index in 0..list.len() {
         let path = format!("{path}[{index}]");
         if schema["x-kubernetes-list-type"] == "set" && list[..index].contains(&list[index]) {
-            violations.push(Violation::new(&path, "must not be twice in the list"));
+            violations.push(Violation::new(&path, "is a duplicate"));
         }
         check_value(&schema["items"], &mut list[index], &path, violations);
     }

@@ -89,7 +89,10 @@ fn parse_metadata(
     violations: &mut Vec<Violation>,
 ) -> Result<ObjectMeta, Violation> {
     let Some(Value::Object(fields)) = value else {
-        return Err(Violation::new("metadata", "is required, with a name"));
+        return Err(Violation::new(
+            "metadata",
+            "is required and must include a name",
+        ));
     };
 
     let unknown = fields

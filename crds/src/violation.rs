@@ -33,7 +33,7 @@ impl Violation {
             .take(MAX_REPORTED_NAME_CHARS)
             .flat_map(char::escape_debug)
             .collect();
-        Self::new(format!("{prefix}{name}"), "is not a field")
+        Self::new(format!("{prefix}{name}"), "is not a known field")
     }
 }
 

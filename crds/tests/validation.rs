@@ -260,7 +260,7 @@ fn invalid_policies_report_their_field_and_both_validators_agree() {
         // also has such a field.
         let has_unknown_field = violations
             .iter()
-            .any(|violation| violation.message == "is not a field");
+            .any(|violation| violation.message == "is not a known field");
         assert_eq!(
             has_unknown_field,
             case.by == ValidationStage::Strict || case.name == "misspelt labels",

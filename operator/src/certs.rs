@@ -133,7 +133,8 @@ impl CertificateManager {
     ) -> prometheus::Result<Self> {
         let expiry = IntGauge::new(
             "pawl_operator_certificate_expiry_timestamp_seconds",
-            "Expiry of the certificate that the webhook serves, in seconds since 1970; 0 before there is one.",
+            "Expiry time of the webhook's serving certificate, in seconds since the Unix epoch; 0 \
+             if there is none yet.",
         )?;
 
         Ok(Self {

@@ -33,7 +33,7 @@ pub const WEBHOOK_NAME: &str = "inject.pawl.dev";
 /// The delay between two attempts.
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Waits until the API server reaches the webhook; changes nothing.
+/// Waits until the API server can reach the webhook; makes no changes.
 #[derive(Parser, Debug)]
 #[command(name = "pawl-operator check-webhook", version, max_term_width = 110)]
 struct CheckArgs {
@@ -61,7 +61,7 @@ pub async fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
 
     match result {
         Ok(()) => {
-            println!("the webhook responds");
+            println!("the webhook is responding");
             ExitCode::SUCCESS
         }
         Err(error) => {
@@ -75,10 +75,10 @@ pub async fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
 #[derive(Debug, thiserror::Error)]
 pub enum CheckError {
     /// The Kubernetes client could not be created.
-    #[error("the API server cannot be reached: {0}")]
+    #[error("failed to create a Kubernetes client: {0}")]
     Client(#[source] kube::Error),
     /// The webhook did not respond before the timeout.
-    #[error("the webhook does not respond within {timeout:?}: {last_error}")]
+    #[error("the webhook did not respond within {timeout:?}: {last_error}")]
     Timeout {
         /// How long the check retried.
         timeout: Duration,
@@ -98,11 +98,11 @@ pub async fn check(client: Client, namespace: &str, timeout: Duration) -> Result
         ..PostParams::default()
     };
 
-    let mut last_error = "not tried".to_owned();
+    let mut last_error = "no attempt completed".to_owned();
     let attempts = async {
         loop {
             last_error = match pods.create(&dry_run, &probe_pod()).await {
-                Ok(_) => format!("no webhook reviews pods of the namespace {namespace}"),
+                Ok(_) => format!("the webhook was not called for a pod in namespace {namespace}"),
                 Err(kube::Error::Api(status)) if is_webhook_denial(&status.message) => return,
                 Err(kube::Error::Api(status)) => status.message,
                 Err(error) => error.to_string(),
@@ -157,7 +157,8 @@ mod tests {
 
     #[test]
     fn only_a_refusal_by_the_webhook_proves_that_it_works() {
-        let denied = "admission webhook \"inject.pawl.dev\" denied the request: pawl.dev/policies: names no policy";
+        let denied =
+            "admission webhook \"inject.pawl.dev\" denied the request: pawl.dev/policies: is empty";
         assert!(is_webhook_denial(denied));
 
         for other in [

@@ -25,22 +25,22 @@ use defaults::InjectionDefaultArgs;
 pub const PROGRAM: &str = "pawl-operator";
 
 const AFTER_HELP: &str = "\
-The chart `pawl` runs it, with arguments such as:
+The `pawl` chart runs it with arguments such as:
     pawl-operator --release=pawl --sidecar-image=ghcr.io/pawl-dev/pawl-sidecar:0.1.0
 
-Outside of a cluster it uses KUBECONFIG. All replicas serve the webhook; the one that holds the
+Outside a cluster, it uses KUBECONFIG. All replicas serve the webhook; the one that holds the
 Lease <release>-operator also delivers policies to sidecars and writes their status.
 
-  pawl-operator check-webhook --help   waits until the API server reaches the webhook
+  pawl-operator check-webhook --help   waits until the API server can reach the webhook
 
 Signals:
-  SIGTERM or SIGINT drains: the operator releases the Lease, accepts reviews until --linger has
-  passed, and exits with 0. A second signal ends the process at once.
+  On SIGTERM or SIGINT, the operator releases the Lease, accepts admission reviews until --linger
+  has passed, and exits with 0. A second signal terminates it immediately.
 
 Exit codes:
-  0   drained
-  1   a task failed, an address could not be bound, or the API server cannot be reached
-  64  bad configuration";
+  0   clean shutdown
+  1   a task failed, an address could not be bound, or the API server is unreachable
+  64  invalid configuration";
 
 /// Injects the lock sidecar into pods, delivers LockPolicies to the sidecars, and writes the
 /// policies' status.
@@ -282,8 +282,8 @@ impl TryFrom<OperatorArgs> for OperatorConfig {
         if watch_namespaces.len() > MAX_NAMESPACES {
             return Err(ConfigError::new(
                 WATCH_NAMESPACE,
-                format!("{} namespaces are too many", watch_namespaces.len()),
-                format!("give at most {MAX_NAMESPACES}, or none to watch all"),
+                format!("too many namespaces ({})", watch_namespaces.len()),
+                format!("specify at most {MAX_NAMESPACES}, or none to watch all namespaces"),
             ));
         }
         let mut watched = watch_namespaces
@@ -311,20 +311,20 @@ impl TryFrom<OperatorArgs> for OperatorConfig {
                 CERTS_LIFETIME,
                 &certs_lifetime,
                 Duration::from_hours(4)..=Duration::from_hours(720),
-                "give a duration from 4h to 720h, such as 24h",
+                "use a duration from 4h to 720h, such as 24h",
             )?,
             admin: parse_address(ADMIN, &admin)?,
             linger: parse_duration(
                 LINGER,
                 &linger,
                 Duration::ZERO..=Duration::from_mins(1),
-                "give a duration from 0s to 1m, such as 5s",
+                "use a duration from 0s to 1m, such as 5s",
             )?,
             drain_timeout: parse_duration(
                 DRAIN_TIMEOUT,
                 &drain_timeout,
                 Duration::ZERO..=Duration::from_mins(1),
-                "give a duration from 0s to 1m, such as 10s",
+                "use a duration from 0s to 1m, such as 10s",
             )?,
             log_format,
             log_filter,
@@ -344,9 +344,10 @@ fn validate_label(
 
     Err(ConfigError::new(
         setting,
-        format!("`{}` is not a name", text.escape_debug()),
+        format!("`{}` is not a valid name", text.escape_debug()),
         format!(
-            "give 1 to {max_len} lower-case letters, digits and hyphens, beginning and ending with a letter or digit"
+            "use 1 to {max_len} lower-case letters, digits and hyphens, starting and ending with \
+             a letter or digit"
         ),
     ))
 }
@@ -359,8 +360,8 @@ fn validate_object_name(setting: SettingName, text: String) -> Result<String, Co
 
     Err(ConfigError::new(
         setting,
-        format!("`{}` is not the name of an object", text.escape_debug()),
-        "give its metadata.name",
+        format!("`{}` is not a valid object name", text.escape_debug()),
+        "use the object's metadata.name",
     ))
 }
 
@@ -381,16 +382,15 @@ fn validate_image(text: String) -> Result<String, ConfigError> {
         return Ok(text);
     }
 
-    let problem = format!("`{}` is not an image", text.escape_debug());
-    let remedy =
-        "give an image with its tag or digest, such as ghcr.io/pawl-dev/pawl-sidecar:0.1.0";
+    let problem = format!("`{}` is not a valid image reference", text.escape_debug());
+    let remedy = "use an image with a tag or digest, such as ghcr.io/pawl-dev/pawl-sidecar:0.1.0";
     Err(ConfigError::new(IMAGE, problem, remedy))
 }
 
 fn parse_pull_policy(text: &str) -> Result<PullPolicy, ConfigError> {
     text.parse().map_err(|_| {
-        let problem = format!("`{}` is not a pull policy", text.escape_debug());
-        ConfigError::new(PULL_POLICY, problem, "give Always, IfNotPresent or Never")
+        let problem = format!("`{}` is not a valid pull policy", text.escape_debug());
+        ConfigError::new(PULL_POLICY, problem, "use Always, IfNotPresent or Never")
     })
 }
 
@@ -404,7 +404,7 @@ fn parse_certificate_mode(text: String) -> Result<CertificateMode, ConfigError> 
     let path = PathBuf::from(text);
     if path.as_os_str().is_empty() || path.is_file() {
         let problem = format!("`{}` is not a directory", path.display());
-        let remedy = "give self, or a directory with tls.crt and tls.key";
+        let remedy = "use `self`, or a directory that contains tls.crt and tls.key";
         return Err(ConfigError::new(CERTS, problem, remedy));
     }
 
@@ -424,7 +424,7 @@ fn parse_duration(
         _ => Err(ConfigError::new(
             setting,
             format!(
-                "`{}` is not a duration within the limits",
+                "`{}` is not a duration in the allowed range",
                 text.escape_debug()
             ),
             remedy,

@@ -88,7 +88,7 @@ impl LeaderElection {
             if let Some(reason) = loss_reason {
                 tracing::warn!("lost leadership: {reason}");
             } else if let Err(error) = self.release().await {
-                tracing::info!(%error, "failed to release the Lease, leaving it to expire");
+                tracing::info!(%error, "failed to release the Lease; leaving it to expire");
             }
         }
     }
@@ -146,7 +146,7 @@ impl LeaderElection {
                 Ok(sent_at) => return sent_at,
                 Err(error) if error.is_conflict() => {}
                 Err(error) => {
-                    tracing::warn!(%error, lease = self.name, "failed to read or write the Lease, will retry");
+                    tracing::warn!(%error, lease = self.name, "failed to read or write the Lease; will retry");
                 }
             }
             sleep_before_retry().await;

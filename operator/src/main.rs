@@ -14,7 +14,7 @@ fn main() -> ExitCode {
     match builder.enable_all().build() {
         Ok(runtime) => runtime.block_on(start()),
         Err(error) => {
-            eprintln!("{PROGRAM}: the event loop cannot be created: {error}");
+            eprintln!("{PROGRAM}: failed to create the event loop: {error}");
             ExitCode::FAILURE
         }
     }

@@ -25,18 +25,19 @@ impl LeaderMetrics {
     pub fn register(registry: &Registry) -> prometheus::Result<Self> {
         let reconcile = HistogramOpts::new(
             "pawl_operator_reconcile_seconds",
-            "Duration of the reconciles of policies.",
+            "Duration of policy reconciliations, in seconds.",
         )
         .buckets(LATENCY_BUCKETS.to_vec());
 
         let gauge = |name: &str, help: &str| IntGauge::with_opts(Opts::new(name, help));
         let leader = gauge(
             "pawl_operator_leader",
-            "1 if this replica is the leader, which writes ConfigMaps and status; else 0.",
+            "1 if this replica is the leader, which writes ConfigMaps and status; 0 otherwise.",
         )?;
         let without_sidecar = gauge(
             "pawl_operator_pods_without_sidecar",
-            "Pods that name a policy and have no sidecar; 0 on replicas that do not lead.",
+            "Number of pods that reference a policy but have no sidecar; 0 on replicas that are \
+             not the leader.",
         )?;
 
         Ok(Self {

@@ -32,15 +32,16 @@ const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(2);
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
     /// The Kubernetes client could not be created.
-    #[error("the API server cannot be reached: {0}")]
+    #[error("failed to create a Kubernetes client: {0}")]
     Client(#[source] kube::Error),
     /// Neither a service account nor a kubeconfig provides the address of the API server.
     #[error(
-        "the API server is not configured: {0}; run in a pod with a service account, or set KUBECONFIG"
+        "failed to load the Kubernetes configuration: {0}; run in a pod with a service account, \
+         or set KUBECONFIG"
     )]
     ClientConfig(#[source] kube::config::InferConfigError),
     /// A listener could not be bound.
-    #[error("{address} cannot be bound: {source}")]
+    #[error("failed to bind {address}: {source}")]
     Bind {
         /// The configured listen address.
         address: SocketAddr,
@@ -48,10 +49,10 @@ pub enum RunError {
         source: io::Error,
     },
     /// The signal handlers could not be installed.
-    #[error("signals cannot be caught: {0}")]
+    #[error("failed to install signal handlers: {0}")]
     Signals(#[source] io::Error),
     /// A metric could not be registered, which indicates a bug.
-    #[error("metrics cannot be registered: {0}")]
+    #[error("failed to register metrics: {0}")]
     Metrics(#[from] prometheus::Error),
     /// A task failed or did not finish in time.
     #[error("{0}")]

@@ -146,7 +146,7 @@ impl<O: Observed> CachingWatch<O> {
         }
 
         self.concern.raise(error.to_string());
-        tracing::warn!(%error, "failed to watch {}, will retry", O::Cached::plural(&()));
+        tracing::warn!(%error, "failed to watch {}; will retry", O::Cached::plural(&()));
         sleep(self.backoff.next().unwrap_or(SILENCE_TIMEOUT)).await;
     }
 

@@ -145,7 +145,8 @@ impl<S: Store> CasBackend<S> {
         }
 
         let message = format!(
-            "the tokens of deleted locks overtake that of {}",
+            "cannot assign a token for {}: concurrent deletions of other locks keep raising the \
+             token floor",
             request.key
         );
         Err(BackendError::new(

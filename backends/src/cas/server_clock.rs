@@ -24,8 +24,8 @@ use pawl_lock::{
 /// order of waiters needs that precision.
 const TOLERANCE_MS: i64 = 1_000;
 /// Describes clocks that differ by more than [`MAX_CLOCK_DIFFERENCE`].
-const CLOCKS_DIFFER: &str = "the clocks of the sidecar and the server differ by more than a minute, \
-    so once and minHold are refused: synchronize both";
+const CLOCKS_DIFFER: &str = "once and minHold are unavailable, because the sidecar's clock and \
+                             the server's differ by more than a minute: synchronize the clocks";
 
 /// An estimate of the server's wall clock.
 pub struct ServerClock {

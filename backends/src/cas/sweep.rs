@@ -156,7 +156,7 @@ impl<S: Store> CasBackend<S> {
         result?;
 
         let SweepRecord { kept, unused, .. } = sweep.record;
-        tracing::debug!(kept, unused, "swept the records");
+        tracing::debug!(kept, unused, "finished sweeping unused records");
         let suspects = std::mem::take(&mut sweep.suspects);
         self.remove_dead_claims(suspects.into_iter().map(|(key, _)| key).collect())
             .await

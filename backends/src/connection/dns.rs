@@ -32,13 +32,11 @@ const METADATA_SERVICES: [Ipv4Addr; 3] = [
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LookupError {
     #[error(
-        "the host name {host} cannot be resolved ({cause}): check the name and DNS; a name that \
-         ends in a dot skips the search domains"
+        "cannot resolve the host name {host} ({cause}): check the name and DNS; add a trailing \
+         dot to skip the search domains"
     )]
     Unresolved { host: String, cause: String },
-    #[error(
-        "the host {host} is a link-local address or a metadata service, which must not be a backend"
-    )]
+    #[error("refusing to connect to {host}: it is a link-local address or a metadata service")]
     Forbidden { host: String },
 }
 

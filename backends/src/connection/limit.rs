@@ -33,7 +33,10 @@ impl ResponseSize {
     pub(crate) fn add(&mut self, bytes: usize) -> io::Result<()> {
         self.0 = self.0.saturating_add(bytes);
         if self.0 > MAX_RESPONSE_BYTES {
-            let message = format!("a response is larger than {} MiB", MAX_RESPONSE_BYTES >> 20);
+            let message = format!(
+                "the response is larger than {} MiB",
+                MAX_RESPONSE_BYTES >> 20
+            );
             return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
         Ok(())

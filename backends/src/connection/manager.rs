@@ -443,8 +443,10 @@ impl<D: Dialer> ManagerInner<D> {
     /// Dials each member at most once, and returns the first connection or the last error.
     async fn try_members(&self) -> Result<OpenConnection<D::Connection>, BackendError> {
         let member_count = self.dialer.member_count();
-        let mut last_error =
-            BackendError::not_applied(ErrorCategory::Config, "the policy names no server");
+        let mut last_error = BackendError::not_applied(
+            ErrorCategory::Config,
+            "the policy does not specify a server",
+        );
 
         for _ in 0..member_count {
             let member = self.dial_count.fetch_add(1, Ordering::Relaxed) % member_count;

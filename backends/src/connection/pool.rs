@@ -142,7 +142,7 @@ pub(crate) fn transport_error(
         ),
         None => (
             ErrorCategory::Connection,
-            format!("the connection to {server} broke: {root_cause}"),
+            format!("lost the connection to {server}: {root_cause}"),
         ),
     };
 

@@ -90,7 +90,7 @@ pub struct SchemaName(String);
 /// The error for a string that is not a valid [`SchemaName`].
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 #[error(
-    "a schema's name has 1 to 63 bytes of [a-z0-9_] and starts with neither a digit nor \"pg_\""
+    "a schema name must be 1 to 63 bytes of [a-z0-9_], and must not start with a digit or \"pg_\""
 )]
 pub struct InvalidSchemaName;
 

@@ -46,20 +46,21 @@ pub(super) struct ServerAddress {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum InvalidEndpoint {
     /// The URL is malformed, has a different scheme, or combines a Unix socket with other servers.
-    #[error("it must have the form postgres://host:5432/database")]
+    #[error("the URL must have the form postgres://host:5432/database")]
     Malformed,
     /// The URL contains a password, which belongs in a Secret.
-    #[error("it contains a password: put it into the policy's Secret")]
+    #[error("the URL must not contain a password: move it to the policy's Secret")]
     Password,
     /// The URL has no host.
-    #[error("it names no host")]
+    #[error("the URL has no host")]
     MissingHost,
     /// The URL has a TLS parameter such as `sslmode`. The policy's `tls` field replaces these.
-    #[error("it has the parameter sslmode or sslnegotiation: set the policy's tls instead")]
+    #[error("the URL must not set sslmode or sslnegotiation: set tls in the policy instead")]
     Tls,
     /// The URL has a parameter that could override the backend's own settings.
     #[error(
-        "it has parameters: only host and port are allowed, for the directory of a Unix socket"
+        "the URL has unsupported parameters: only host and port are allowed, to select a Unix \
+         socket"
     )]
     Parameter,
 }

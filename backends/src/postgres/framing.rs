@@ -81,7 +81,7 @@ impl PostgresFraming {
         content.extend_from_slice(bytes);
 
         if content.len() > MAX_PARAMETER_BYTES || self.parameter_names.len() > MAX_PARAMETERS {
-            let message = "the server reports too many parameters, or one that is too long";
+            let message = "the server reported too many parameters, or one that is too long";
             return Err(io::Error::new(io::ErrorKind::InvalidData, message));
         }
 

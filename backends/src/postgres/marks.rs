@@ -54,7 +54,7 @@ impl Connection {
 
         let malformed = || {
             self.context
-                .backend_error(PostgresError::Protocol("a mark"))
+                .backend_error(PostgresError::Protocol("invalid mark"))
         };
         mark.map(|mark| mark.decode().ok_or_else(malformed))
             .transpose()

@@ -121,7 +121,9 @@ pub(super) fn server_info_sql(schema: &SchemaName) -> String {
 }
 
 pub(super) fn parse_server_info(rows: &[TextRow]) -> Result<PostgresServerInfo, PostgresError> {
-    let row = rows.first().ok_or(PostgresError::Protocol("no facts"))?;
+    let row = rows
+        .first()
+        .ok_or(PostgresError::Protocol("missing server information"))?;
     Ok(PostgresServerInfo {
         version: row.get(0)?,
         backend_pid: row.get(1)?,
@@ -148,7 +150,7 @@ pub(super) fn collect_findings(
         findings.push(Finding::fatal(
             status_reasons::VERSION_UNSUPPORTED,
             format!(
-                "the server's version is {}, and Pawl needs Postgres 12 or later",
+                "unsupported server version {}: Pawl requires Postgres 12 or later",
                 server.version / 10_000
             ),
         ));
@@ -159,13 +161,19 @@ pub(super) fn collect_findings(
     }
 
     if !server.has_fsync || !server.has_full_page_writes {
-        findings.push(Finding::warning(status_reasons::DURABILITY_OFF, "fsync or full_page_writes is off: a crash of the server's machine can lose locks and tokens; switch \
-                      both on"));
+        findings.push(Finding::warning(
+            status_reasons::DURABILITY_OFF,
+            "fsync or full_page_writes is off, so an operating system crash can lose locks and \
+             tokens: turn both on",
+        ));
     }
 
     if server.replicates_asynchronously() {
-        findings.push(Finding::warning(status_reasons::REPLICATION_ASYNCHRONOUS, "the server has standbys and synchronous_standby_names is empty: a failover can lose the latest holds \
-                      and tokens; name a synchronous standby"));
+        findings.push(Finding::warning(
+            status_reasons::REPLICATION_ASYNCHRONOUS,
+            "the server has standbys but synchronous_standby_names is empty, so a failover can \
+             lose recent locks and tokens: configure a synchronous standby",
+        ));
     }
 
     findings
@@ -176,13 +184,13 @@ fn pooler_finding(mode: PostgresMode) -> Finding {
     match mode {
         PostgresMode::Advisory => Finding::fatal(
             status_reasons::POOLER_DETECTED,
-            "there is a connection pooler (such as PgBouncer) before the server, and session locks do not work \
-                      through it: connect to the server itself, or use mode: Row",
+            "detected a connection pooler (such as PgBouncer), which does not support session \
+             locks: connect to the server directly, or use mode: Row",
         ),
         PostgresMode::Row => Finding::warning(
             status_reasons::POOLER_DETECTED,
-            "there is a connection pooler before the server, which forwards no notifications: waiters poll; connect \
-                      to the server itself for a faster wake-up",
+            "detected a connection pooler, which does not forward notifications, so waiters fall \
+             back to polling: connect to the server directly for faster wake-ups",
         ),
     }
 }
@@ -200,7 +208,9 @@ async fn handshake_pid(token: &CancelToken) -> Result<i64, PostgresError> {
         .next()
         .and_then(|request| request.get(CANCEL_REQUEST_PID)?.try_into().ok())
         .map(|pid| i64::from(i32::from_be_bytes(pid)))
-        .ok_or(PostgresError::Protocol("no cancel request"))
+        .ok_or(PostgresError::Protocol(
+            "cannot read the process ID from the cancel request",
+        ))
 }
 
 /// A fake stream that captures everything written to it. Reads return `S`, with which a server

@@ -33,13 +33,13 @@ impl TextRow {
     /// Parses the value of a column, or returns `None` if it is `NULL`.
     pub(super) fn optional<T: FromStr>(&self, column: usize) -> Result<Option<T>, PostgresError> {
         let value = self.0.try_get(column)?.map(str::parse).transpose();
-        value.map_err(|_| PostgresError::Protocol("a value of another type"))
+        value.map_err(|_| PostgresError::Protocol("column type mismatch"))
     }
 
     /// Parses the value of a column that is never `NULL`.
     pub(super) fn get<T: FromStr>(&self, column: usize) -> Result<T, PostgresError> {
         let value = self.optional(column)?;
-        value.ok_or(PostgresError::Protocol("a missing value"))
+        value.ok_or(PostgresError::Protocol("a required column is NULL"))
     }
 
     /// Returns the value of a column of the type `boolean`.

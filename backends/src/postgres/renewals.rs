@@ -286,7 +286,7 @@ async fn send_row_renewals(
         }
         // The responses of later statements would be taken for the missing ones.
         Ok(_) => {
-            let error = PostgresError::Protocol("a wrong number of renewals");
+            let error = PostgresError::Protocol("wrong number of renewal results");
             batcher::repeat_error(manager.dialer().context.backend_error(error), count)
         }
         Err(error) => batcher::repeat_error(error, count),

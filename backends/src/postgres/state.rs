@@ -46,22 +46,21 @@ impl SchemaState {
         if self.is_standby_stalled {
             findings.push(Finding::warning(
                 status_reasons::REPLICAS_UNCONFIRMED,
-                "the synchronous standby is slow or away, so calls that need it may be refused: \
-                 check the standbys that synchronous_standby_names lists",
+                "the synchronous standby is slow or unreachable, so requests that wait for it may \
+                 fail: check the standbys listed in synchronous_standby_names",
             ));
         }
 
         if self.is_lossless && server.replicates_asynchronously() {
             findings.push(Finding::warning(
                 status_reasons::LOSSLESS_UNSAFE,
-                "the schema is declared lossless, but none of the server's standbys is \
-                 synchronous, so a failover can give a key two holders: make one synchronous, or \
-                 call set_lossless(false)",
+                "the schema is declared lossless, but the server has no synchronous standby, so a \
+                 failover can give a key two holders: configure one, or call set_lossless(false)",
             ));
         } else if self.is_lossless {
             findings.push(Finding::warning(
                 status_reasons::LOSSLESS,
-                "the schema is declared lossless, so a failover causes no recovery pause",
+                "the schema is declared lossless, so there is no recovery pause after a failover",
             ));
         }
 

@@ -153,9 +153,7 @@ impl RedisClusterBackend {
             BackendError::new(
                 ErrorCategory::Protocol,
                 CallOutcome::NotApplied,
-                format!(
-                    "the Redis Cluster names a node {address} that has no usable address: {error}"
-                ),
+                format!("the Redis Cluster reported an invalid node address {address}: {error}"),
             )
         })
     }
@@ -172,7 +170,7 @@ impl RedisClusterBackend {
             BackendError::new(
                 ErrorCategory::Unavailable,
                 CallOutcome::NotApplied,
-                format!("no node of the Redis Cluster serves the slot {slot}"),
+                format!("no Redis Cluster node serves slot {slot}"),
             )
         })
     }
@@ -283,7 +281,7 @@ impl RedisClusterBackend {
             BackendError::new(
                 ErrorCategory::Connection,
                 CallOutcome::NotApplied,
-                "no node of the Redis Cluster is known",
+                "no Redis Cluster nodes are known",
             )
         }))
     }
@@ -319,7 +317,7 @@ impl RedisClusterBackend {
                 Err(BackendError::new(
                     ErrorCategory::Connection,
                     CallOutcome::NotApplied,
-                    format!("the node {address} of the Redis Cluster does not respond"),
+                    format!("the Redis Cluster node {address} is not responding"),
                 ))
             })?;
 

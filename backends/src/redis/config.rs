@@ -56,13 +56,13 @@ pub struct SentinelConfig {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum InvalidUrlError {
     /// The URL matches none of the supported forms.
-    #[error("the URL must be redis://host:port/database or unix:///path/of/the.sock")]
+    #[error("the URL must be redis://host:port/database or unix:///path/to/redis.sock")]
     Malformed,
     /// The scheme is not `redis`, `rediss` or `unix`.
     #[error("the URL's scheme must be redis, rediss or unix")]
     UnsupportedScheme,
     /// The URL contains credentials, which belong in a Secret.
-    #[error("the URL contains a user or a password: use credentialsSecretRef")]
+    #[error("the URL must not contain a username or password: use credentialsSecretRef")]
     ContainsCredentials,
     /// The scheme is `rediss`, but there is no TLS configuration.
     #[error("the URL requires TLS, which is not configured")]

@@ -53,17 +53,19 @@ fn replica_finding(server: &ServerInfo, config: &RedisConfig) -> Option<Finding>
 
     let (reason, message) = if connected < required {
         let message = format!(
-            "the Redis server has {connected} replicas and waitReplicas is {required}, so no lock is granted: add replicas or lower it"
+            "no locks can be granted: the Redis server has {connected} replicas, but waitReplicas \
+             is {required}; add replicas, or lower waitReplicas"
         );
         (status_reasons::REPLICAS_UNCONFIRMED, message)
     } else if connected == 0 && expects_failover {
-        let message = "a Redis primary has no replica, so no server replaces it when it fails, and its locks are lost with its data: \
-                       add replicas";
+        let message = "a Redis primary has no replica, so it cannot fail over, and its locks are \
+                       lost if it loses its data: add replicas";
         (status_reasons::SERVER_ALONE, message.to_owned())
     } else if connected > 0 && required == 0 && !server.needs_replicas {
         let message = format!(
-            "the Redis server has {connected} replicas and grants do not wait for them, so a failover may lose a lock: set \
-             waitReplicas to 1 or more, or min-replicas-to-write at the server"
+            "the Redis server has {connected} replicas, but grants do not wait for them, so a \
+             failover may lose a lock: set waitReplicas to 1 or more, or set \
+             min-replicas-to-write on the server"
         );
         (status_reasons::REPLICAS_UNCONFIRMED, message)
     } else {
@@ -78,7 +80,8 @@ pub(crate) fn clock_finding(clock_millis: u64) -> Option<Finding> {
     (clock_millis < MIN_PLAUSIBLE_CLOCK_MILLIS).then(|| {
         Finding::warning(
             status_reasons::CLOCK_IMPLAUSIBLE,
-            "the clock of the Redis server is before the year 2020: set it; holds then end early once",
+            "the Redis server's clock is set to before 2020: correct it (locks that are held at \
+             that moment will expire early)",
         )
     })
 }
@@ -87,8 +90,9 @@ pub(crate) fn clock_finding(clock_millis: u64) -> Option<Finding> {
 pub(crate) fn hints_forbidden_finding() -> Finding {
     Finding::warning(
         status_reasons::HINTS_FORBIDDEN,
-        "waiters are not notified of a free key and poll for it: the Redis user needs &pawl:*, +publish and +subscribe, and \
-                  the server or proxy needs RESP3 (HELLO)",
+        "release notifications are unavailable, so waiters fall back to polling: the Redis user \
+         needs &pawl:*, +publish and +subscribe, and the server or proxy must support RESP3 \
+         (HELLO)",
     )
 }
 

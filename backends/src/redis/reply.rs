@@ -43,7 +43,7 @@ pub(super) fn unexpected_reply() -> BackendError {
     BackendError::new(
         ErrorCategory::Protocol,
         CallOutcome::Unknown,
-        "the Redis server responded with something that is not understood",
+        "failed to parse the Redis server's response",
     )
 }
 

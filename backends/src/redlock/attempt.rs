@@ -231,7 +231,7 @@ async fn decide_token(
     Err(AttemptError::Backend(BackendError::new(
         ErrorCategory::Timeout,
         CallOutcome::NotApplied,
-        "the Redis servers responded too late: nothing of the ttl is left",
+        "the Redis servers responded too late: the ttl had already run out",
     )))
 }
 
@@ -345,6 +345,7 @@ fn unconfirmed_undo_error() -> BackendError {
     BackendError::new(
         ErrorCategory::Timeout,
         CallOutcome::Unknown,
-        "the vote was split, and not all Redis servers confirmed that their grant was undone",
+        "the Redlock vote was split, and not all Redis servers confirmed the rollback of their \
+         grant",
     )
 }

@@ -40,7 +40,7 @@ pub enum InvalidNodesError {
     #[error(transparent)]
     Count(#[from] InvalidQuorumError),
     /// The URL of a node is invalid.
-    #[error("node {node} (counted from 1): {source}")]
+    #[error("node {node} (counting from 1): {source}")]
     Url {
         /// The node's position in the list, starting at 1.
         node: usize,
@@ -48,7 +48,7 @@ pub enum InvalidNodesError {
         source: InvalidUrlError,
     },
     /// A server is listed twice, and would have two votes.
-    #[error("the server {server} is named twice: name independent servers")]
+    #[error("the server {server} is listed twice: Redlock requires independent servers")]
     Duplicate {
         /// The server's address.
         server: String,

@@ -155,7 +155,8 @@ fn incomplete_forget_error(
         .unwrap_or_else(BackendError::timeout);
 
     let message = format!(
-        "removing a mark needs all {} Redis servers; it may be gone already, but repeat the request when {} can be used: {cause}",
+        "removing a mark requires all {} Redis servers, so it may be only partly removed; retry \
+         when {} can be reached: {cause}",
         nodes.quorum.nodes(),
         missing.join(", "),
     );

@@ -90,8 +90,9 @@ impl QuorumNode {
             return Some(Finding::warning(
                 status_reasons::NODE_RESTARTED,
                 format!(
-                    "the Redis server {} has been running for less than lease.maxTtl and does not count yet, because it may \
-                     have forgotten holds",
+                    "the Redis server {} has been up for less than lease.maxTtl and does not \
+                     count toward the quorum yet, because it may have lost locks when it \
+                     restarted",
                     self.name()
                 ),
             ));
@@ -107,7 +108,7 @@ impl QuorumNode {
                 ErrorCategory::Unavailable,
                 CallOutcome::NotApplied,
                 format!(
-                    "an earlier call is still under way to the Redis server {}",
+                    "an earlier request to the Redis server {} is still in flight",
                     self.name()
                 ),
             )

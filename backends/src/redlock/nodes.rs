@@ -254,7 +254,8 @@ impl NodeSet {
             }
         };
         let message = format!(
-            "only {responded} of {} Redis servers can be used and {} must: {detail}",
+            "no Redlock quorum: {responded} of {} servers are available, and {} are required: \
+             {detail}",
             self.quorum.nodes(),
             self.quorum.majority(),
         );

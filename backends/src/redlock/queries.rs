@@ -129,7 +129,7 @@ pub(super) async fn check(nodes: &Arc<NodeSet>) -> Result<Vec<Finding>, BackendE
         findings.push(Finding::warning(
             status_reasons::NODES_DOWN,
             format!(
-                "{} of {} Redis servers do not respond: {}{}",
+                "{} of {} Redis servers are not responding: {}{}",
                 down.len(),
                 nodes.quorum.nodes(),
                 down.join(", "),
@@ -168,8 +168,8 @@ fn quorum_lost_finding(nodes: &NodeSet, eligible: usize) -> Finding {
     Finding::fatal(
         status_reasons::QUORUM_LOST,
         format!(
-            "{eligible} of {} Redis servers count, and {} must: a server counts after it has been running for longer than \
-             lease.maxTtl ({} s)",
+            "no Redlock quorum: {eligible} of {} servers are eligible, and {} are required; a \
+             server becomes eligible once it has been up for longer than lease.maxTtl ({} s)",
             nodes.quorum.nodes(),
             nodes.quorum.majority(),
             nodes.longest_ttl.get().as_duration().as_secs_f32(),
@@ -196,11 +196,14 @@ async fn check_node(
     let mut findings: Vec<Finding> = ineligibility.into_iter().collect();
     findings.extend(health::clock_finding(clock_millis));
     if server.replicas > Some(0) || server.is_replica {
-        findings.push(Finding::warning(status_reasons::NODE_REPLICATED, format!(
-                "the Redis server {} has replicas or is one: a failover may lose holds without the wait that follows a \
-                 restart; use independent servers",
+        findings.push(Finding::warning(
+            status_reasons::NODE_REPLICATED,
+            format!(
+                "the Redis server {} has replicas or is a replica: a failover may lose locks \
+                 without triggering the delay that follows a restart; use independent servers",
                 node.name()
-            )));
+            ),
+        ));
     }
     if !(can_publish && connection.receives_hints()) {
         findings.push(health::hints_forbidden_finding());

@@ -178,7 +178,7 @@ impl Repairs {
             tries_left,
         };
         if self.queues[node].sender.try_send(repair).is_err() {
-            debug!(%hold, node, "the queue of repairs is full");
+            debug!(%hold, node, "the repair queue is full");
         }
     }
 

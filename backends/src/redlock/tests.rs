@@ -26,8 +26,8 @@ fn nodes_must_be_an_odd_number_of_distinct_servers() {
         (&[a, b][..], "must be odd"),
         (&[a, b, c, d], "must be odd"),
         (&[a], "must be odd"),
-        (&[a, b, "redis://A:1/3"], "named twice"),
-        (&[d, b, "redis://d:6379"], "named twice"),
+        (&[a, b, "redis://A:1/3"], "listed twice"),
+        (&[d, b, "redis://d:6379"], "listed twice"),
         (&[a, b, "redis://u:p@c"], "node 3"),
     ] {
         let message = create_backend(nodes).unwrap_err().to_string();

@@ -82,15 +82,15 @@ impl LogArgs {
             _ => {
                 return Err(ConfigError::new(
                     LOG_FORMAT,
-                    "no such format",
-                    "give text or json",
+                    "unknown log format",
+                    "use text or json",
                 ));
             }
         };
 
         let filter = self.log_level.parse().map_err(|error: String| {
             let remedy =
-                "give error, warn, info, debug or trace, or a list such as info,hyper=debug";
+                "use error, warn, info, debug or trace, or a list such as info,hyper=debug";
             ConfigError::new(LOG_LEVEL, error, remedy)
         })?;
 

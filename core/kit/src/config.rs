@@ -87,8 +87,8 @@ pub fn parse_address(setting: SettingName, text: &str) -> Result<SocketAddr, Con
     text.trim().parse().map_err(|_| {
         ConfigError::new(
             setting,
-            format!("`{}` is not an address", escape_for_message(text)),
-            "give IP:PORT, such as 127.0.0.1:4600 or [::1]:4600",
+            format!("`{}` is not a valid address", escape_for_message(text)),
+            "use IP:PORT, such as 127.0.0.1:4600 or [::1]:4600",
         )
     })
 }
@@ -110,10 +110,10 @@ where
             ConfigError::new(
                 setting,
                 format!(
-                    "`{}` is not a number in its range",
+                    "`{}` is not a number in the allowed range",
                     escape_for_message(text)
                 ),
-                format!("give {} to {}", range.start(), range.end()),
+                format!("use a value from {} to {}", range.start(), range.end()),
             )
         })
 }
@@ -143,8 +143,8 @@ pub fn resolve_identity(
     .unwrap_or_else(|| {
         Err(ConfigError::new(
             setting,
-            "this host has no name",
-            "give a name",
+            "cannot determine the host name",
+            "set a name explicitly",
         ))
     })
 }
@@ -162,11 +162,11 @@ fn first_identity<const N: usize>(
     Some(if is_valid {
         Ok(name)
     } else {
-        let problem = format!("`{}` cannot be an identity", escape_for_message(&name));
+        let problem = format!("`{}` is not a valid identity", escape_for_message(&name));
         Err(ConfigError::new(
             setting,
             problem,
-            "give 1 to 253 printable ASCII characters without spaces",
+            "use 1 to 253 printable ASCII characters without spaces",
         ))
     })
 }
@@ -189,7 +189,7 @@ mod tests {
         let error = parse_address(LISTEN, "localhost:4600").unwrap_err();
         assert_eq!(
             error.to_string(),
-            "--listen (PAWL_LISTEN): `localhost:4600` is not an address; give IP:PORT, such as 127.0.0.1:4600 or \
+            "--listen (PAWL_LISTEN): `localhost:4600` is not a valid address; use IP:PORT, such as 127.0.0.1:4600 or \
              [::1]:4600"
         );
         assert_eq!(

@@ -46,7 +46,7 @@ impl ConnectionSet {
             let closes_at = self.oldest_first[index].opened_at + MIN_LIFETIME;
             if timeout_at(closes_at, self.tasks.join_next()).await.is_err() {
                 let closed = self.oldest_first.remove(index);
-                tracing::debug!(peer = %closed.peer, "closing a connection to make room");
+                tracing::debug!(peer = %closed.peer, "closing a connection, because the connection limit was reached");
                 closed.task.abort();
             }
         }

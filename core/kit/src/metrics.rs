@@ -29,7 +29,10 @@ pub struct BuildInfo {
 pub fn registry(build: BuildInfo) -> prometheus::Result<Registry> {
     let registry = Registry::new();
     let info = IntGaugeVec::new(
-        Opts::new("pawl_build_info", "Which program this is; always 1."),
+        Opts::new(
+            "pawl_build_info",
+            "Build information about this program; always 1.",
+        ),
         &["component", "version", "revision"],
     )?;
     info.with_label_values(&[build.component, build.version, build.revision])

@@ -128,7 +128,7 @@ pub enum SecretError {
         path: PathBuf,
     },
     /// The file exists but cannot be read.
-    #[error("{} cannot be read: {source}", .path.display())]
+    #[error("failed to read {}: {source}", .path.display())]
     Unreadable {
         /// The file's path.
         path: PathBuf,
@@ -150,13 +150,13 @@ pub enum SecretError {
         max_bytes: usize,
     },
     /// The file is not UTF-8.
-    #[error("{} is not UTF-8 text", .path.display())]
+    #[error("{} is not valid UTF-8", .path.display())]
     NotText {
         /// The file's path.
         path: PathBuf,
     },
     /// The policy name is not a single path component, so it could escape the directory.
-    #[error("`{name}` is not the name of a policy")]
+    #[error("`{name}` is not a valid policy name")]
     InvalidName {
         /// The rejected name.
         name: String,

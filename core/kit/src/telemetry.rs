@@ -63,7 +63,7 @@ impl FromStr for LogFilter {
         let is_level = |part: &str| !part.is_empty() && part.parse::<LevelFilter>().is_ok();
         let words = text.split(',').filter(|part| !part.contains('='));
         if let Some(word) = words.map(str::trim).find(|part| !is_level(part)) {
-            return Err(format!("`{word}` is not a level"));
+            return Err(format!("`{word}` is not a valid log level"));
         }
 
         // A default level more verbose than `info` applies only to Pawl's targets.
@@ -109,7 +109,7 @@ pub struct TelemetryOptions {
 /// A handle to the span exporter, if there is one. Keep it for the life of the process, and shut it
 /// down last.
 #[derive(Debug)]
-#[must_use = "spans that are not yet exported are lost without its shutdown"]
+#[must_use = "spans that have not been exported are lost unless it is shut down"]
 pub(crate) struct Telemetry(Option<SdkTracerProvider>);
 
 impl Telemetry {
@@ -117,7 +117,7 @@ impl Telemetry {
     /// at all if there is no exporter.
     pub(crate) fn shutdown(self) {
         if let Some(Err(error)) = self.0.map(|provider| provider.shutdown()) {
-            tracing::warn!(%error, "the last spans could not be exported");
+            tracing::warn!(%error, "failed to export the remaining spans");
         }
     }
 }
@@ -144,7 +144,7 @@ where
     W: for<'w> MakeWriter<'w> + Send + Sync + 'static,
 {
     let provider =
-        otlp::start(options).map_err(|error| format!("traces cannot be exported: {error}"))?;
+        otlp::start(options).map_err(|error| format!("failed to set up trace export: {error}"))?;
 
     let LogFilter(mut log_filter) = options.filter.clone();
     if provider.is_some() {

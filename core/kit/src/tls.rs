@@ -86,19 +86,19 @@ pub enum TlsError {
         source: pem::Error,
     },
     /// A file contains no certificate.
-    #[error("{} holds no certificate (PEM, `-----BEGIN CERTIFICATE-----`)", .path.display())]
+    #[error("{} contains no certificate (expected PEM, `-----BEGIN CERTIFICATE-----`)", .path.display())]
     NoCertificate {
         /// The file's path.
         path: PathBuf,
     },
     /// A file contains no private key in a supported format.
-    #[error("{} holds no private key (PEM, PKCS#8, PKCS#1 or SEC1, not encrypted)", .path.display())]
+    #[error("{} contains no private key (expected unencrypted PEM in PKCS#8, PKCS#1 or SEC1 format)", .path.display())]
     NoKey {
         /// The file's path.
         path: PathBuf,
     },
     /// A certificate in the file cannot be used as a certificate authority.
-    #[error("{} holds a certificate that cannot be used as an authority: {source}", .path.display())]
+    #[error("{} contains an invalid CA certificate: {source}", .path.display())]
     Authority {
         /// The file's path.
         path: PathBuf,
@@ -106,7 +106,7 @@ pub enum TlsError {
         source: rustls::Error,
     },
     /// The certificate and the key do not match, or one of them is invalid.
-    #[error("{} and {} cannot be used together: {source}", .certificate.display(), .key.display())]
+    #[error("{} and {} are not a valid certificate and key pair: {source}", .certificate.display(), .key.display())]
     Pair {
         /// The path of the certificate.
         certificate: PathBuf,
@@ -117,14 +117,15 @@ pub enum TlsError {
     },
     /// `SSL_CERT_FILE` or `SSL_CERT_DIR` is set, but no certificate was found there.
     #[error(
-        "SSL_CERT_FILE and SSL_CERT_DIR lead to no certificate authority: correct or unset them, or give ca.crt ({cause})"
+        "no CA certificates found in SSL_CERT_FILE or SSL_CERT_DIR: fix or unset them, or provide \
+         ca.crt ({cause})"
     )]
     NoSystemAuthorities {
         /// The first error that occurred while loading the certificates.
         cause: String,
     },
     /// The server name is neither a DNS name nor an IP address.
-    #[error("`{name}` is not a server name: {source}")]
+    #[error("`{name}` is not a valid server name: {source}")]
     ServerName {
         /// The rejected name.
         name: String,
@@ -132,7 +133,7 @@ pub enum TlsError {
         source: InvalidDnsNameError,
     },
     /// The configuration was rejected by rustls.
-    #[error("TLS cannot be set up: {0}")]
+    #[error("failed to set up TLS: {0}")]
     Setup(String),
 }
 

@@ -115,7 +115,7 @@ fn exit_blocked(blocked_for: Duration) -> ! {
     let logger = thread::Builder::new().spawn(move || {
         tracing::error!(
             seconds = blocked_for.as_secs_f64(),
-            "the event loop is blocked: the process exits without releasing any lease"
+            "the event loop is blocked; exiting without releasing leases"
         );
     });
 

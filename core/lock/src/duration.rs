@@ -68,28 +68,28 @@ impl DurationSyntax {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum ParseDurationError {
     /// The string is empty.
-    #[error("a duration is empty; write for example 250ms, 10s or 1h30m")]
+    #[error("the duration is empty; use a value such as 250ms, 10s or 1h30m")]
     Empty,
     /// A component does not start with a digit, or has no digit after its point.
-    #[error("a duration has digits before each unit, without sign or space, for example 1h30m")]
+    #[error("a duration must have digits before each unit, and no sign or spaces, such as 1h30m")]
     NoDigits,
     /// A component has six digits or more.
-    #[error("a duration has at most 5 digits before each unit")]
+    #[error("a duration must have at most 5 digits before each unit")]
     TooManyDigits,
     /// A number has no unit.
     #[error("a duration needs a unit after each number; the units are {}", .0.unit_names())]
     NoUnit(DurationSyntax),
     /// The syntax has no such unit.
-    #[error("a duration has only the units {}", .0.unit_names())]
+    #[error("unknown duration unit; the units are {}", .0.unit_names())]
     UnknownUnit(DurationSyntax),
     /// A number has a fraction, which [`DurationSyntax::GatewayApi`] does not allow.
-    #[error("a duration has only whole numbers; write for example 1s500ms")]
+    #[error("a duration must use whole numbers, such as 1s500ms")]
     Fraction,
     /// The string has five components or more.
-    #[error("a duration has at most 4 components")]
+    #[error("a duration must have at most 4 components")]
     TooManyComponents,
     /// The sum is larger than [`MAX`].
-    #[error("a duration is at most 99999h59m59s999ms")]
+    #[error("a duration must be at most 99999h59m59s999ms")]
     TooLong,
 }
 

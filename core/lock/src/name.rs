@@ -309,7 +309,7 @@ impl FromStr for HoldId {
     type Err = &'static str;
 
     fn from_str(text: &str) -> Result<Self, Self::Err> {
-        Self::parse(text).ok_or("an id has 32 hexadecimal digits")
+        Self::parse(text).ok_or("an ID must be 32 hexadecimal digits")
     }
 }
 

@@ -215,13 +215,13 @@ pub struct RecordVersion(pub Arc<str>);
 #[derive(Debug, thiserror::Error)]
 pub enum RecordParseError {
     /// The record has another format version, so a newer version of Pawl wrote it.
-    #[error("it has the format {0}, and this version of Pawl knows only {FORMAT_VERSION}")]
+    #[error("it has format version {0}, but this version of Pawl supports only {FORMAT_VERSION}")]
     UnsupportedFormat(u32),
     /// The value was not written by Pawl, or has been edited.
     #[error("this version of Pawl cannot parse it: {0}")]
     Malformed(#[from] serde_json::Error),
     /// The value is larger than [`MAX_RECORD_BYTES`].
-    #[error("it has {0} bytes, more than {MAX_RECORD_BYTES}")]
+    #[error("it is {0} bytes long, which exceeds the limit of {MAX_RECORD_BYTES}")]
     TooLarge(usize),
     /// The record belongs to another key. Either it was copied, or two keys have the same hash.
     #[error("it belongs to the key {0:?}")]
@@ -232,10 +232,13 @@ pub enum RecordParseError {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum CapacityError {
     /// The record would exceed [`MAX_CLAIMS`].
-    #[error("{MAX_CLAIMS} sidecars hold the key or wait for it: retry later, or use more keys")]
+    #[error(
+        "the limit of {MAX_CLAIMS} sidecars holding or waiting for the key was reached: retry \
+         later, or use more keys"
+    )]
     TooManyClaims,
     /// The key has reached the largest possible token.
-    #[error("its tokens are used up")]
+    #[error("its fencing tokens are exhausted")]
     TokensExhausted,
 }
 

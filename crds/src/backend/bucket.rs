@@ -31,8 +31,8 @@ pub struct BucketSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 63), regex(pattern = "^[A-Za-z0-9_-]+$"))]
     pub region: Option<String>,
-    /// The header `x-amz-server-side-encryption` of each write, for an S3 bucket whose policy
-    /// demands it. If unset, the bucket's default encryption applies.
+    /// Value of the `x-amz-server-side-encryption` header to send with each write, for an S3 bucket
+    /// whose policy requires it. If unset, the bucket's default encryption applies.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(max = 16), extend("enum" = ["AES256", "aws:kms", "aws:kms:dsse"]))]
     pub server_side_encryption: Option<String>,
@@ -41,8 +41,8 @@ pub struct BucketSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(length(min = 1, max = 512), regex(pattern = "^[A-Za-z0-9:/._-]+$"))]
     pub kms_key_id: Option<String>,
-    /// Checksum to send with each write, for an S3 bucket that demands one, as those with Object
-    /// Lock do. If unset, none is sent, because some servers refuse it.
+    /// Checksum to send with each write, for an S3 bucket that requires one, such as a bucket with
+    /// Object Lock. If unset, none is sent, because some servers reject it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     #[schemars(extend("enum" = ["SHA256"]))]
     pub checksum: Option<String>,
@@ -80,19 +80,19 @@ pub(crate) fn rules() -> Vec<ValidationRule> {
         ValidationRule::new(
             "endpoint",
             url.all(!StartsWith("az://")) | has("endpoint"),
-            "is needed with az://, such as https://account.blob.core.windows.net",
+            "is required with az://, for example https://account.blob.core.windows.net",
         ),
-        ValidationRule::new("tls", tls_uses_https, "needs an https:// endpoint").forbidden(),
+        ValidationRule::new("tls", tls_uses_https, "requires an https:// endpoint").forbidden(),
     ]);
 
     for field in ["serverSideEncryption", "checksum"] {
         let is_s3 = !has(field) | url.all(StartsWith("s3://"));
-        rules.push(ValidationRule::new(field, is_s3, "needs an s3:// URL").forbidden());
+        rules.push(ValidationRule::new(field, is_s3, "requires an s3:// URL").forbidden());
     }
 
     let encryption = "serverSideEncryption";
     let lacks_kms = !has(encryption) | equals(encryption, "AES256");
-    let kms_message = "needs serverSideEncryption: aws:kms or aws:kms:dsse";
+    let kms_message = "requires serverSideEncryption: aws:kms or aws:kms:dsse";
     rules.push(
         ValidationRule::new("kmsKeyId", !has("kmsKeyId") | !lacks_kms, kms_message).forbidden(),
     );

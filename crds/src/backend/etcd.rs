@@ -34,13 +34,14 @@ pub(crate) fn rules() -> Vec<ValidationRule> {
     let endpoints = StringField::List("endpoints");
     let grammar =
         address::url_pattern("https?", UserInfo::Forbidden, PortRequirement::Optional, "");
-    let mismatch_message = "must be http://host:port or https://host:port each; a user name goes into credentialsSecretRef.username";
+    let mismatch_message = "must be http://host:port or https://host:port; set the user name in \
+                            credentialsSecretRef.username";
     let mut rules = address::rules(endpoints, grammar, mismatch_message);
 
     let has_one_scheme =
         endpoints.all(StartsWith("https://")) | endpoints.all(!StartsWith("https://"));
     let mixed_message =
-        "must all be https:// or all be http://, because every member gets the password";
+        "must all be https:// or all be http://, because the password is sent to every member";
     rules.push(ValidationRule::new(
         "endpoints",
         has_one_scheme,
@@ -48,7 +49,9 @@ pub(crate) fn rules() -> Vec<ValidationRule> {
     ));
 
     let tls_uses_https = !has("tls") | endpoints.all(StartsWith("https://"));
-    rules.push(ValidationRule::new("tls", tls_uses_https, "needs https:// endpoints").forbidden());
+    rules.push(
+        ValidationRule::new("tls", tls_uses_https, "requires https:// endpoints").forbidden(),
+    );
 
     rules
 }

@@ -59,7 +59,7 @@ pub struct PostgresSpec {
     #[serde(default = "default_schema")]
     #[schemars(length(min = 1, max = 63), regex(pattern = "^[a-z_][a-z0-9_]*$"))]
     pub schema: String,
-    /// Further roles that may own the schema, or create objects or triggers in it. Each of them,
+    /// Additional roles that may own the schema, or create objects or triggers in it. Each of them,
     /// and each of their members, can act as the sidecar's login. The login itself, the database's
     /// owner and superusers are always trusted. Up to 8 names of 1 to 63 characters.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
@@ -112,9 +112,12 @@ fn default_schema() -> String {
 
 pub(crate) fn rules() -> Vec<ValidationRule> {
     let tcp_url = address::cluster_url_pattern("postgres(ql)?", MAX_SERVERS, DATABASE_PATTERN);
-    let mismatch_message = "must be postgres://host:port/database, with up to 8 servers host:port,host:port and without parameters \
-                 other than ?sslmode=require (or verify-ca, verify-full, disable), or postgres:///database?host=/directory for a Unix socket; \
-                 the name of the database may have letters, digits, dots, underscores and hyphens";
+    let mismatch_message = "must be postgres://host:port/database, or \
+                            postgres:///database?host=/directory for a Unix socket; it may list \
+                            up to 8 servers as host:port,host:port, the only supported option is \
+                            ?sslmode=require (or verify-ca, verify-full, disable), and the \
+                            database name may contain only letters, digits, dots, underscores and \
+                            hyphens";
     let mut rules = address::rules(
         StringField::Required("url"),
         format!("{tcp_url}|{SOCKET_URL_PATTERN}"),
@@ -122,8 +125,7 @@ pub(crate) fn rules() -> Vec<ValidationRule> {
     );
 
     let tls_uses_tcp = !has("tls") | StringField::Required("url").all(!Contains("?host=/"));
-    let tls_message =
-        "must be absent with a Unix socket, which has no TLS and does not leave the machine";
+    let tls_message = "must not be set for a Unix socket, which is local and does not use TLS";
     rules.push(ValidationRule::new("tls", tls_uses_tcp, tls_message).forbidden());
 
     let tls_is_enabled =
@@ -131,7 +133,7 @@ pub(crate) fn rules() -> Vec<ValidationRule> {
     let disabled_message = "contradicts sslmode=disable in the URL: remove one of them";
     rules.push(ValidationRule::new("tls", tls_is_enabled, disabled_message).forbidden());
 
-    let schema_message = "must not start with pg_, which PostgreSQL keeps for itself";
+    let schema_message = "must not start with pg_, which is reserved by PostgreSQL";
     rules.push(
         ValidationRule::all_strings(
             StringField::Required("schema"),

@@ -62,8 +62,9 @@ pub struct RedisSpec {
     /// unset, a `rediss://` server is verified against the default certificate authorities.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsSpec>,
-    /// With CA, a certificate of an authority in `tls.caSecretRef` is accepted for any name. If
-    /// unset, without that Secret, or with `tls.serverName`, the name is verified too.
+    /// With CA, any certificate signed by a CA in `tls.caSecretRef` is accepted, regardless of its
+    /// host name. The host name is still verified if this field or `tls.caSecretRef` is unset, or
+    /// if `tls.serverName` is set.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(extend("enum" = ["CA"]))]
     pub tls_verify: Option<String>,
@@ -170,7 +171,8 @@ pub(crate) fn rules() -> Vec<ValidationRule> {
         PortRequirement::Optional,
         DATABASE_PATTERN,
     );
-    let mismatch_message = "must be redis://host:port/database, rediss://host:port/database or unix:///path/of/the.sock";
+    let mismatch_message = "must be redis://host:port/database, rediss://host:port/database or \
+                            unix:///path/to/redis.sock";
     rules.extend(address::rules(
         url,
         format!("{tcp_url}|{SOCKET_URL_PATTERN}"),
@@ -182,7 +184,7 @@ pub(crate) fn rules() -> Vec<ValidationRule> {
         ValidationRule::new(
             "tls",
             tls_uses_rediss,
-            "needs a rediss:// URL; a Unix socket has no TLS",
+            "requires a rediss:// URL, and is not supported with a Unix socket",
         )
         .forbidden(),
         ValidationRule::duration_within("keepTokens", KEEP_TOKENS_RANGE),
@@ -193,7 +195,7 @@ pub(crate) fn rules() -> Vec<ValidationRule> {
 
 /// Returns the rules for the `nodes` list of `sentinel` and `cluster`.
 pub(crate) fn node_rules() -> Vec<ValidationRule> {
-    let mismatch_message = "must be host:port each";
+    let mismatch_message = "must be host:port";
     address::rules(
         StringField::List("nodes"),
         address::host_port_pattern(),

@@ -59,14 +59,15 @@ pub(crate) fn rules() -> Vec<ValidationRule> {
         ValidationRule::new(
             "nodes",
             is_odd,
-            "must be an odd number of nodes, so that there is always a majority",
+            "must have an odd number of nodes, so that there is always a majority",
         ),
         // Compare only host and port, ignoring case and a final dot. A URL that lacks them is
         // skipped here, because the format rule below reports it.
         ValidationRule::with_finder(
             "nodes",
             "self.nodes.all(x, !x.url.contains('//') || self.nodes.exists_one(y, y.url.contains('//') && y.url.lowerAscii().replace('.:', ':').split('/')[2] == x.url.lowerAscii().replace('.:', ':').split('/')[2]))",
-            "must be different servers: no host and port twice, also not with another database",
+            "must be different servers: the same host and port must not appear twice, even with \
+             different databases",
             duplicate_nodes,
         ),
     ];
@@ -78,18 +79,19 @@ pub(crate) fn rules() -> Vec<ValidationRule> {
         PortRequirement::Required,
         DATABASE_PATTERN,
     );
-    let mismatch_message = "must be redis://host:port or rediss://host:port each, with the port and without user name, which goes into credentialsSecretRef.username";
+    let mismatch_message = "must be redis://host:port or rediss://host:port, including the port; \
+                            set the user name in credentialsSecretRef.username, not in the URL";
     rules.extend(address::rules(urls, grammar, mismatch_message));
 
     let has_one_scheme = urls.all(StartsWith("rediss://")) | urls.all(!StartsWith("rediss://"));
     let mixed_message =
-        "must all be rediss:// or all be redis://, because every node gets the password";
+        "must all be rediss:// or all be redis://, because the password is sent to every node";
     rules.push(ValidationRule::new("nodes", has_one_scheme, mixed_message));
 
     let tls_uses_rediss = !has("tls") | urls.all(StartsWith("rediss://"));
     rules.extend([
         ValidationRule::duration_within("nodeTimeout", 1..=10 * SECOND),
-        ValidationRule::new("tls", tls_uses_rediss, "needs rediss:// URLs").forbidden(),
+        ValidationRule::new("tls", tls_uses_rediss, "requires rediss:// URLs").forbidden(),
         ValidationRule::duration_within("keepTokens", KEEP_TOKENS_RANGE),
     ]);
 

@@ -42,7 +42,7 @@ fn default_chroot() -> String {
 }
 
 pub(crate) fn rules() -> Vec<ValidationRule> {
-    let mismatch_message = "must be host:port each";
+    let mismatch_message = "must be host:port";
     let mut rules = address::rules(
         StringField::List("servers"),
         address::host_port_pattern(),
@@ -52,7 +52,8 @@ pub(crate) fn rules() -> Vec<ValidationRule> {
     rules.push(ValidationRule::all_strings(
         StringField::Required("chroot"),
         !Matches("(/[.][.]?(/|$)|^/zookeeper(/|$))".into()),
-        "must not have a segment . or .. and not lie below /zookeeper, which ZooKeeper keeps for itself",
+        "must not contain a . or .. segment, or be under /zookeeper, which is reserved by \
+         ZooKeeper",
     ));
 
     rules

@@ -56,10 +56,7 @@ fn duplicate_fields_are_rejected() {
         let PolicyParseError::Syntax(message) = parse_error(&text) else {
             panic!("{text}");
         };
-        assert!(
-            message.contains("is duplicated") || message.contains("duplicate"),
-            "{message}"
-        );
+        assert!(message.contains("duplicate"), "{message}");
     }
 }
 
@@ -177,10 +174,13 @@ fn errors_have_a_category_and_list_every_violation() {
     assert_eq!(error.category(), "refused");
     let text = error.to_string();
     assert!(
-        text.contains("spec.lease.ttl: a duration has only the units h, m, s and ms"),
+        text.contains("spec.lease.ttl: unknown duration unit; the units are h, m, s and ms"),
         "{text}"
     );
-    assert!(text.contains("spec.lease.tll: is not a field"), "{text}");
+    assert!(
+        text.contains("spec.lease.tll: is not a known field"),
+        "{text}"
+    );
 
     assert_eq!(PolicyParseError::TooLong.category(), "too_long");
     assert_eq!(PolicyParseError::TooDeep.category(), "too_deep");

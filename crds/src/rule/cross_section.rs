@@ -8,17 +8,18 @@ use crate::{ApiDuration, BackendKind};
 
 /// Returns the rules that relate different sections of the spec to each other.
 pub(crate) fn rules() -> Vec<ValidationRule> {
-    let quorum_write_reason = "each renewal waits for a majority's disks";
+    let quorum_write_reason = "each renewal waits for a majority of the servers to write to disk";
     let unless_redlock = |condition| !has("backend.redlock") | condition;
 
     vec![
         forbid_for_correctness(
             SafetyClass::BestEffort,
-            "redis and redlock are BestEffort; use Efficiency and fencing at the resource",
+            "redis and redlock are BestEffort; use Efficiency, and check fencing tokens at the \
+             protected resource",
         ),
         forbid_for_correctness(
             SafetyClass::Local,
-            "memory excludes only callers of the same sidecar",
+            "the memory backend only excludes callers of the same sidecar",
         ),
         ValidationRule::new(
             "acquire.order",
@@ -29,7 +30,8 @@ pub(crate) fn rules() -> Vec<ValidationRule> {
         ValidationRule::new(
             "acquire.retry.jitter",
             unless_redlock(equals("acquire.retry.jitter", "Full")),
-            "redlock needs Full: callers that split the vote must not retry together",
+            "must be Full with redlock, so that callers that split the vote do not retry at the \
+             same time",
         )
         .forbidden(),
         ValidationRule::new(
@@ -63,8 +65,8 @@ fn uses_backend(predicate: impl Fn(BackendProfile) -> bool) -> RuleCondition {
 fn forbid_for_correctness(class: SafetyClass, reason: &str) -> ValidationRule {
     let condition =
         not_equals("purpose", "Correctness") | !uses_backend(|profile| profile.class == class);
-    let requirement =
-        "Correctness needs a backend of class Safe (postgres, etcd, zookeeper, kubernetes, bucket)";
+    let requirement = "Correctness requires a backend of class Safe (postgres, etcd, zookeeper, \
+                       kubernetes, bucket)";
     ValidationRule::new("purpose", condition, format!("{requirement}: {reason}")).forbidden()
 }
 

@@ -15,15 +15,15 @@ spec:
   scope: Namespaced
   versions:
   - additionalPrinterColumns:
-    - description: Accepted, backend reachable, and known to every bound sidecar
+    - description: Whether the policy is accepted, its backend is reachable, and every bound sidecar has loaded it
       jsonPath: .status.conditions[?(@.type=="Ready")].status
       name: Ready
       type: string
-    - description: Where the locks are kept
+    - description: Backend that stores the locks
       jsonPath: .status.backend
       name: Backend
       type: string
-    - description: The order of service for a key
+    - description: Order in which waiters get a key
       jsonPath: .spec.acquire.order
       name: Order
       type: string
@@ -31,7 +31,7 @@ spec:
       jsonPath: .spec.lease.ttl
       name: TTL
       type: string
-    - description: Pods that are bound to the policy
+    - description: Number of pods that are bound to the policy
       jsonPath: .status.pods.bound
       name: Pods
       type: integer
@@ -42,7 +42,7 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: A LockPolicy says which backend keeps the locks of the pods that name it, how long leases live, how callers queue and which keys they may lock.
+        description: 'A LockPolicy configures locking for the pods that reference it: which backend stores the locks, how long leases last, how callers queue and which keys they may lock.'
         properties:
           spec:
             description: Which backend stores the locks, how long leases last, and which keys may be locked.
@@ -151,7 +151,7 @@ spec:
                     description: 'A bucket in S3, Google Cloud Storage or Azure, so there is no server to run. Class Safe. Suited to coarse-grained locks: it requires a lease.ttl of at least 5s, and waiters poll.'
                     properties:
                       checksum:
-                        description: Checksum to send with each write, for an S3 bucket that demands one, as those with Object Lock do. If unset, none is sent, because some servers refuse it.
+                        description: Checksum to send with each write, for an S3 bucket that requires one, such as a bucket with Object Lock. If unset, none is sent, because some servers reject it.
                         enum:
                         - SHA256
                         type: string
@@ -159,25 +159,25 @@ spec:
                         description: Secret with a user name and a password. These are the access key ID and the secret key for S3, the service account and its JSON key for Google, or the storage account and its key for Azure. Reloaded when it changes. If unset, the pod's own identity is used.
                         properties:
                           name:
-                            description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the files username and password in its secrets directory instead.
+                            description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the username and password files in its secrets directory instead.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
                             type: string
                           passwordKey:
                             default: password
-                            description: Key of the Secret that contains the password, such as redis-password. 1 to 253 characters. Default password.
+                            description: Key in the Secret that contains the password, such as redis-password. 1 to 253 characters. Default password.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[A-Za-z0-9._-]+$
                             type: string
                           username:
-                            description: User name to log in with if the Secret has none. For Redis and Postgres, it may stand in the URL instead. 1 to 253 characters.
+                            description: User name to log in with if the Secret has none. For Redis and Postgres, it can be set in the URL instead. 1 to 253 characters.
                             maxLength: 253
                             minLength: 1
                             type: string
                           usernameKey:
-                            description: Key of the Secret that contains the user name, and that must then exist. 1 to 253 characters. If unset, the key username is used if the Secret has it.
+                            description: Key in the Secret that contains the user name. If set, the key must exist. 1 to 253 characters. If unset, the username key is used if the Secret has it.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[A-Za-z0-9._-]+$
@@ -203,7 +203,7 @@ spec:
                         pattern: ^[A-Za-z0-9_-]+$
                         type: string
                       serverSideEncryption:
-                        description: The header x-amz-server-side-encryption of each write, for an S3 bucket whose policy demands it. If unset, the bucket's default encryption applies.
+                        description: Value of the x-amz-server-side-encryption header to send with each write, for an S3 bucket whose policy requires it. If unset, the bucket's default encryption applies.
                         enum:
                         - AES256
                         - aws:kms
@@ -214,17 +214,17 @@ spec:
                         description: TLS settings for the server. If unset, an https:// server is verified against the default certificate authorities.
                         properties:
                           caSecretRef:
-                            description: 'Secret that contains the trusted certificate authorities (one or more PEM certificates). Reloaded when it changes. If unset, the default authorities are used: the system''s, or the public web''s if the system has none.'
+                            description: Secret that contains the trusted certificate authorities (one or more PEM certificates). Reloaded when it changes. If unset, the system's CAs are used, or the public web CAs if the system has none.
                             properties:
                               key:
                                 default: ca.crt
-                                description: Key of the Secret that contains the certificates. 1 to 253 characters. Default ca.crt.
+                                description: Key in the Secret that contains the certificates. 1 to 253 characters. Default ca.crt.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[A-Za-z0-9._-]+$
                                 type: string
                               name:
-                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the file ca.crt in its secrets directory instead.
+                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the ca.crt file in its secrets directory instead.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -236,7 +236,7 @@ spec:
                             description: Secret whose keys tls.crt and tls.key contain the client certificate and its private key (PEM). Reloaded when it changes. If unset, no client certificate is presented.
                             properties:
                               name:
-                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the files tls.crt and tls.key in its secrets directory instead.
+                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the tls.crt and tls.key files in its secrets directory instead.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -265,7 +265,7 @@ spec:
                       reason: FieldValueInvalid
                       rule: '!has(self.endpoint) || self.endpoint.matches(''^https?://(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?[.]?|\\[[0-9A-Fa-f:]{2,39}\\])(:([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5]))?(/[A-Za-z0-9_-]+)*$'')'
                     - fieldPath: .endpoint
-                      message: 'must not contain a password: put it into the Secret named by credentialsSecretRef'
+                      message: 'must not contain a password: move it to the Secret named by credentialsSecretRef'
                       reason: FieldValueForbidden
                       rule: '!has(self.endpoint) || !self.endpoint.matches(''^[a-z]+://[^/@]*:[^/@]*@'')'
                     - fieldPath: .endpoint
@@ -277,23 +277,23 @@ spec:
                       reason: FieldValueInvalid
                       rule: self.url.matches('^(s3|gs|az)://[a-z0-9][a-z0-9._-]+(/[A-Za-z0-9_-][A-Za-z0-9._-]*)*/?$')
                     - fieldPath: .endpoint
-                      message: is needed with az://, such as https://account.blob.core.windows.net
+                      message: is required with az://, for example https://account.blob.core.windows.net
                       reason: FieldValueInvalid
                       rule: '!self.url.startsWith(''az://'') || has(self.endpoint)'
                     - fieldPath: .tls
-                      message: needs an https:// endpoint
+                      message: requires an https:// endpoint
                       reason: FieldValueForbidden
                       rule: '!has(self.tls) || !has(self.endpoint) || self.endpoint.startsWith(''https://'')'
                     - fieldPath: .serverSideEncryption
-                      message: needs an s3:// URL
+                      message: requires an s3:// URL
                       reason: FieldValueForbidden
                       rule: '!has(self.serverSideEncryption) || self.url.startsWith(''s3://'')'
                     - fieldPath: .checksum
-                      message: needs an s3:// URL
+                      message: requires an s3:// URL
                       reason: FieldValueForbidden
                       rule: '!has(self.checksum) || self.url.startsWith(''s3://'')'
                     - fieldPath: .kmsKeyId
-                      message: 'needs serverSideEncryption: aws:kms or aws:kms:dsse'
+                      message: 'requires serverSideEncryption: aws:kms or aws:kms:dsse'
                       reason: FieldValueForbidden
                       rule: '!has(self.kmsKeyId) || !(!has(self.serverSideEncryption) || self.serverSideEncryption == ''AES256'')'
                   etcd:
@@ -303,25 +303,25 @@ spec:
                         description: Secret with the user name and the password to authenticate with. Reloaded when it changes. If unset, the sidecar does not authenticate.
                         properties:
                           name:
-                            description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the files username and password in its secrets directory instead.
+                            description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the username and password files in its secrets directory instead.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
                             type: string
                           passwordKey:
                             default: password
-                            description: Key of the Secret that contains the password, such as redis-password. 1 to 253 characters. Default password.
+                            description: Key in the Secret that contains the password, such as redis-password. 1 to 253 characters. Default password.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[A-Za-z0-9._-]+$
                             type: string
                           username:
-                            description: User name to log in with if the Secret has none. For Redis and Postgres, it may stand in the URL instead. 1 to 253 characters.
+                            description: User name to log in with if the Secret has none. For Redis and Postgres, it can be set in the URL instead. 1 to 253 characters.
                             maxLength: 253
                             minLength: 1
                             type: string
                           usernameKey:
-                            description: Key of the Secret that contains the user name, and that must then exist. 1 to 253 characters. If unset, the key username is used if the Secret has it.
+                            description: Key in the Secret that contains the user name. If set, the key must exist. 1 to 253 characters. If unset, the username key is used if the Secret has it.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[A-Za-z0-9._-]+$
@@ -343,17 +343,17 @@ spec:
                         description: TLS settings for the members. Requires https:// endpoints. If unset, https:// endpoints are verified against the default certificate authorities.
                         properties:
                           caSecretRef:
-                            description: 'Secret that contains the trusted certificate authorities (one or more PEM certificates). Reloaded when it changes. If unset, the default authorities are used: the system''s, or the public web''s if the system has none.'
+                            description: Secret that contains the trusted certificate authorities (one or more PEM certificates). Reloaded when it changes. If unset, the system's CAs are used, or the public web CAs if the system has none.
                             properties:
                               key:
                                 default: ca.crt
-                                description: Key of the Secret that contains the certificates. 1 to 253 characters. Default ca.crt.
+                                description: Key in the Secret that contains the certificates. 1 to 253 characters. Default ca.crt.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[A-Za-z0-9._-]+$
                                 type: string
                               name:
-                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the file ca.crt in its secrets directory instead.
+                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the ca.crt file in its secrets directory instead.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -365,7 +365,7 @@ spec:
                             description: Secret whose keys tls.crt and tls.key contain the client certificate and its private key (PEM). Reloaded when it changes. If unset, no client certificate is presented.
                             properties:
                               name:
-                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the files tls.crt and tls.key in its secrets directory instead.
+                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the tls.crt and tls.key files in its secrets directory instead.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -385,11 +385,11 @@ spec:
                     type: object
                     x-kubernetes-validations:
                     - fieldPath: .endpoints
-                      message: must be http://host:port or https://host:port each; a user name goes into credentialsSecretRef.username
+                      message: must be http://host:port or https://host:port; set the user name in credentialsSecretRef.username
                       reason: FieldValueInvalid
                       rule: self.endpoints.all(x, x.matches('^https?://(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?[.]?|\\[[0-9A-Fa-f:]{2,39}\\])(:([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5]))?$'))
                     - fieldPath: .endpoints
-                      message: 'must not contain a password: put it into the Secret named by credentialsSecretRef'
+                      message: 'must not contain a password: move it to the Secret named by credentialsSecretRef'
                       reason: FieldValueForbidden
                       rule: self.endpoints.all(x, !x.matches('^[a-z]+://[^/@]*:[^/@]*@'))
                     - fieldPath: .endpoints
@@ -397,11 +397,11 @@ spec:
                       reason: FieldValueForbidden
                       rule: self.endpoints.all(x, !x.matches('(?i)^([a-z]+://([^/@]*@)?([^/@]*,)?)?(169[.]254[.]|100[.]100[.]100[.]200([,:/]|$)|metadata[.]goog|instance-data[.]ec2[.]internal|\\[fe[89ab][0-9a-f]:|\\[fd00:ec2:|\\[64:ff9b:|\\[[0:]*:ffff:|\\[[0:]*:a9fe:)'))
                     - fieldPath: .endpoints
-                      message: must all be https:// or all be http://, because every member gets the password
+                      message: must all be https:// or all be http://, because the password is sent to every member
                       reason: FieldValueInvalid
                       rule: self.endpoints.all(x, x.startsWith('https://')) || self.endpoints.all(x, !x.startsWith('https://'))
                     - fieldPath: .tls
-                      message: needs https:// endpoints
+                      message: requires https:// endpoints
                       reason: FieldValueForbidden
                       rule: '!has(self.tls) || self.endpoints.all(x, x.startsWith(''https://''))'
                   kubernetes:
@@ -422,25 +422,25 @@ spec:
                         description: Secret with the password to authenticate with. If it has a user name too, that takes precedence over the one in the URL. Reloaded when it changes. If unset, no password is sent.
                         properties:
                           name:
-                            description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the files username and password in its secrets directory instead.
+                            description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the username and password files in its secrets directory instead.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
                             type: string
                           passwordKey:
                             default: password
-                            description: Key of the Secret that contains the password, such as redis-password. 1 to 253 characters. Default password.
+                            description: Key in the Secret that contains the password, such as redis-password. 1 to 253 characters. Default password.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[A-Za-z0-9._-]+$
                             type: string
                           username:
-                            description: User name to log in with if the Secret has none. For Redis and Postgres, it may stand in the URL instead. 1 to 253 characters.
+                            description: User name to log in with if the Secret has none. For Redis and Postgres, it can be set in the URL instead. 1 to 253 characters.
                             maxLength: 253
                             minLength: 1
                             type: string
                           usernameKey:
-                            description: Key of the Secret that contains the user name, and that must then exist. 1 to 253 characters. If unset, the key username is used if the Secret has it.
+                            description: Key in the Secret that contains the user name. If set, the key must exist. 1 to 253 characters. If unset, the username key is used if the Secret has it.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[A-Za-z0-9._-]+$
@@ -466,17 +466,17 @@ spec:
                         description: TLS settings for the server, whose certificate is always verified. Not allowed with a Unix socket. If unset, the connection is encrypted only if the URL's sslmode says so.
                         properties:
                           caSecretRef:
-                            description: 'Secret that contains the trusted certificate authorities (one or more PEM certificates). Reloaded when it changes. If unset, the default authorities are used: the system''s, or the public web''s if the system has none.'
+                            description: Secret that contains the trusted certificate authorities (one or more PEM certificates). Reloaded when it changes. If unset, the system's CAs are used, or the public web CAs if the system has none.
                             properties:
                               key:
                                 default: ca.crt
-                                description: Key of the Secret that contains the certificates. 1 to 253 characters. Default ca.crt.
+                                description: Key in the Secret that contains the certificates. 1 to 253 characters. Default ca.crt.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[A-Za-z0-9._-]+$
                                 type: string
                               name:
-                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the file ca.crt in its secrets directory instead.
+                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the ca.crt file in its secrets directory instead.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -488,7 +488,7 @@ spec:
                             description: Secret whose keys tls.crt and tls.key contain the client certificate and its private key (PEM). Reloaded when it changes. If unset, no client certificate is presented.
                             properties:
                               name:
-                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the files tls.crt and tls.key in its secrets directory instead.
+                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the tls.crt and tls.key files in its secrets directory instead.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -504,7 +504,7 @@ spec:
                             type: string
                         type: object
                       trustedRoles:
-                        description: Further roles that may own the schema, or create objects or triggers in it. Each of them, and each of their members, can act as the sidecar's login. The login itself, the database's owner and superusers are always trusted. Up to 8 names of 1 to 63 characters.
+                        description: Additional roles that may own the schema, or create objects or triggers in it. Each of them, and each of their members, can act as the sidecar's login. The login itself, the database's owner and superusers are always trusted. Up to 8 names of 1 to 63 characters.
                         items:
                           maxLength: 63
                           minLength: 1
@@ -523,11 +523,11 @@ spec:
                     type: object
                     x-kubernetes-validations:
                     - fieldPath: .url
-                      message: must be postgres://host:port/database, with up to 8 servers host:port,host:port and without parameters other than ?sslmode=require (or verify-ca, verify-full, disable), or postgres:///database?host=/directory for a Unix socket; the name of the database may have letters, digits, dots, underscores and hyphens
+                      message: must be postgres://host:port/database, or postgres:///database?host=/directory for a Unix socket; it may list up to 8 servers as host:port,host:port, the only supported option is ?sslmode=require (or verify-ca, verify-full, disable), and the database name may contain only letters, digits, dots, underscores and hyphens
                       reason: FieldValueInvalid
                       rule: self.url.matches('^postgres(ql)?://([^/?#@ ]*@)?(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?[.]?|\\[[0-9A-Fa-f:]{2,39}\\])(:([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5]))?(,(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?[.]?|\\[[0-9A-Fa-f:]{2,39}\\])(:([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5]))?){0,7}/[A-Za-z0-9_.-]{1,63}([?]sslmode=(disable|require|verify-ca|verify-full))?$|^postgres(ql)?://([^/?#@ ]*@)?/[A-Za-z0-9_.-]{1,63}[?]host=/[A-Za-z0-9_.:/-]{1,90}(&port=[1-9][0-9]{0,4})?$')
                     - fieldPath: .url
-                      message: 'must not contain a password: put it into the Secret named by credentialsSecretRef'
+                      message: 'must not contain a password: move it to the Secret named by credentialsSecretRef'
                       reason: FieldValueForbidden
                       rule: '!self.url.matches(''^[a-z]+://[^/@]*:[^/@]*@'')'
                     - fieldPath: .url
@@ -535,7 +535,7 @@ spec:
                       reason: FieldValueForbidden
                       rule: '!self.url.matches(''(?i)^([a-z]+://([^/@]*@)?([^/@]*,)?)?(169[.]254[.]|100[.]100[.]100[.]200([,:/]|$)|metadata[.]goog|instance-data[.]ec2[.]internal|\\[fe[89ab][0-9a-f]:|\\[fd00:ec2:|\\[64:ff9b:|\\[[0:]*:ffff:|\\[[0:]*:a9fe:)'')'
                     - fieldPath: .tls
-                      message: must be absent with a Unix socket, which has no TLS and does not leave the machine
+                      message: must not be set for a Unix socket, which is local and does not use TLS
                       reason: FieldValueForbidden
                       rule: '!has(self.tls) || !self.url.contains(''?host=/'')'
                     - fieldPath: .tls
@@ -543,7 +543,7 @@ spec:
                       reason: FieldValueForbidden
                       rule: '!has(self.tls) || !self.url.contains(''?sslmode=disable'')'
                     - fieldPath: .schema
-                      message: must not start with pg_, which PostgreSQL keeps for itself
+                      message: must not start with pg_, which is reserved by PostgreSQL
                       reason: FieldValueForbidden
                       rule: '!self.schema.startsWith(''pg_'')'
                   redis:
@@ -567,11 +567,11 @@ spec:
                         type: object
                         x-kubernetes-validations:
                         - fieldPath: .nodes
-                          message: must be host:port each
+                          message: must be host:port
                           reason: FieldValueInvalid
                           rule: self.nodes.all(x, x.matches('^(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?[.]?|\\[[0-9A-Fa-f:]{2,39}\\]):([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])$'))
                         - fieldPath: .nodes
-                          message: 'must not contain a password: put it into the Secret named by credentialsSecretRef'
+                          message: 'must not contain a password: move it to the Secret named by credentialsSecretRef'
                           reason: FieldValueForbidden
                           rule: self.nodes.all(x, !x.matches('^[a-z]+://[^/@]*:[^/@]*@'))
                         - fieldPath: .nodes
@@ -582,25 +582,25 @@ spec:
                         description: Secret with the password to authenticate with. If it has a user name too, that takes precedence over the one in the URL. Reloaded when it changes. If unset, no password is sent.
                         properties:
                           name:
-                            description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the files username and password in its secrets directory instead.
+                            description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the username and password files in its secrets directory instead.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
                             type: string
                           passwordKey:
                             default: password
-                            description: Key of the Secret that contains the password, such as redis-password. 1 to 253 characters. Default password.
+                            description: Key in the Secret that contains the password, such as redis-password. 1 to 253 characters. Default password.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[A-Za-z0-9._-]+$
                             type: string
                           username:
-                            description: User name to log in with if the Secret has none. For Redis and Postgres, it may stand in the URL instead. 1 to 253 characters.
+                            description: User name to log in with if the Secret has none. For Redis and Postgres, it can be set in the URL instead. 1 to 253 characters.
                             maxLength: 253
                             minLength: 1
                             type: string
                           usernameKey:
-                            description: Key of the Secret that contains the user name, and that must then exist. 1 to 253 characters. If unset, the key username is used if the Secret has it.
+                            description: Key in the Secret that contains the user name. If set, the key must exist. 1 to 253 characters. If unset, the username key is used if the Secret has it.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[A-Za-z0-9._-]+$
@@ -628,25 +628,25 @@ spec:
                             description: Secret with the password, and optionally the user name, for the Sentinels. If unset, no password is sent to them.
                             properties:
                               name:
-                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the files username and password in its secrets directory instead.
+                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the username and password files in its secrets directory instead.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
                                 type: string
                               passwordKey:
                                 default: password
-                                description: Key of the Secret that contains the password, such as redis-password. 1 to 253 characters. Default password.
+                                description: Key in the Secret that contains the password, such as redis-password. 1 to 253 characters. Default password.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[A-Za-z0-9._-]+$
                                 type: string
                               username:
-                                description: User name to log in with if the Secret has none. For Redis and Postgres, it may stand in the URL instead. 1 to 253 characters.
+                                description: User name to log in with if the Secret has none. For Redis and Postgres, it can be set in the URL instead. 1 to 253 characters.
                                 maxLength: 253
                                 minLength: 1
                                 type: string
                               usernameKey:
-                                description: Key of the Secret that contains the user name, and that must then exist. 1 to 253 characters. If unset, the key username is used if the Secret has it.
+                                description: Key in the Secret that contains the user name. If set, the key must exist. 1 to 253 characters. If unset, the username key is used if the Secret has it.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[A-Za-z0-9._-]+$
@@ -683,11 +683,11 @@ spec:
                         type: object
                         x-kubernetes-validations:
                         - fieldPath: .nodes
-                          message: must be host:port each
+                          message: must be host:port
                           reason: FieldValueInvalid
                           rule: self.nodes.all(x, x.matches('^(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?[.]?|\\[[0-9A-Fa-f:]{2,39}\\]):([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])$'))
                         - fieldPath: .nodes
-                          message: 'must not contain a password: put it into the Secret named by credentialsSecretRef'
+                          message: 'must not contain a password: move it to the Secret named by credentialsSecretRef'
                           reason: FieldValueForbidden
                           rule: self.nodes.all(x, !x.matches('^[a-z]+://[^/@]*:[^/@]*@'))
                         - fieldPath: .nodes
@@ -698,17 +698,17 @@ spec:
                         description: TLS settings for the server. If url is set, it must start with rediss://. If tls is unset, a rediss:// server is verified against the default certificate authorities.
                         properties:
                           caSecretRef:
-                            description: 'Secret that contains the trusted certificate authorities (one or more PEM certificates). Reloaded when it changes. If unset, the default authorities are used: the system''s, or the public web''s if the system has none.'
+                            description: Secret that contains the trusted certificate authorities (one or more PEM certificates). Reloaded when it changes. If unset, the system's CAs are used, or the public web CAs if the system has none.
                             properties:
                               key:
                                 default: ca.crt
-                                description: Key of the Secret that contains the certificates. 1 to 253 characters. Default ca.crt.
+                                description: Key in the Secret that contains the certificates. 1 to 253 characters. Default ca.crt.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[A-Za-z0-9._-]+$
                                 type: string
                               name:
-                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the file ca.crt in its secrets directory instead.
+                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the ca.crt file in its secrets directory instead.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -720,7 +720,7 @@ spec:
                             description: Secret whose keys tls.crt and tls.key contain the client certificate and its private key (PEM). Reloaded when it changes. If unset, no client certificate is presented.
                             properties:
                               name:
-                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the files tls.crt and tls.key in its secrets directory instead.
+                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the tls.crt and tls.key files in its secrets directory instead.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -736,7 +736,7 @@ spec:
                             type: string
                         type: object
                       tlsVerify:
-                        description: With CA, a certificate of an authority in tls.caSecretRef is accepted for any name. If unset, without that Secret, or with tls.serverName, the name is verified too.
+                        description: With CA, any certificate signed by a CA in tls.caSecretRef is accepted, regardless of its host name. The host name is still verified if this field or tls.caSecretRef is unset, or if tls.serverName is set.
                         enum:
                         - CA
                         type: string
@@ -758,11 +758,11 @@ spec:
                       reason: FieldValueInvalid
                       rule: '(has(self.url) ? 1 : 0) + (has(self.sentinel) ? 1 : 0) + (has(self.cluster) ? 1 : 0) == 1'
                     - fieldPath: .url
-                      message: must be redis://host:port/database, rediss://host:port/database or unix:///path/of/the.sock
+                      message: must be redis://host:port/database, rediss://host:port/database or unix:///path/to/redis.sock
                       reason: FieldValueInvalid
                       rule: '!has(self.url) || self.url.matches(''^rediss?://([^/?#@ ]*@)?(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?[.]?|\\[[0-9A-Fa-f:]{2,39}\\])(:([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5]))?(/[0-9]{0,5})?$|^unix:///[A-Za-z0-9_./-]{1,106}([?]db=[0-9]{1,5})?$'')'
                     - fieldPath: .url
-                      message: 'must not contain a password: put it into the Secret named by credentialsSecretRef'
+                      message: 'must not contain a password: move it to the Secret named by credentialsSecretRef'
                       reason: FieldValueForbidden
                       rule: '!has(self.url) || !self.url.matches(''^[a-z]+://[^/@]*:[^/@]*@'')'
                     - fieldPath: .url
@@ -770,7 +770,7 @@ spec:
                       reason: FieldValueForbidden
                       rule: '!has(self.url) || !self.url.matches(''(?i)^([a-z]+://([^/@]*@)?([^/@]*,)?)?(169[.]254[.]|100[.]100[.]100[.]200([,:/]|$)|metadata[.]goog|instance-data[.]ec2[.]internal|\\[fe[89ab][0-9a-f]:|\\[fd00:ec2:|\\[64:ff9b:|\\[[0:]*:ffff:|\\[[0:]*:a9fe:)'')'
                     - fieldPath: .tls
-                      message: needs a rediss:// URL; a Unix socket has no TLS
+                      message: requires a rediss:// URL, and is not supported with a Unix socket
                       reason: FieldValueForbidden
                       rule: '!has(self.tls) || !has(self.url) || self.url.startsWith(''rediss://'')'
                     - fieldPath: .keepTokens
@@ -784,25 +784,25 @@ spec:
                         description: Secret with the password, and optionally the user name, for every node. Reloaded when it changes. If unset, no password is sent.
                         properties:
                           name:
-                            description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the files username and password in its secrets directory instead.
+                            description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the username and password files in its secrets directory instead.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
                             type: string
                           passwordKey:
                             default: password
-                            description: Key of the Secret that contains the password, such as redis-password. 1 to 253 characters. Default password.
+                            description: Key in the Secret that contains the password, such as redis-password. 1 to 253 characters. Default password.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[A-Za-z0-9._-]+$
                             type: string
                           username:
-                            description: User name to log in with if the Secret has none. For Redis and Postgres, it may stand in the URL instead. 1 to 253 characters.
+                            description: User name to log in with if the Secret has none. For Redis and Postgres, it can be set in the URL instead. 1 to 253 characters.
                             maxLength: 253
                             minLength: 1
                             type: string
                           usernameKey:
-                            description: Key of the Secret that contains the user name, and that must then exist. 1 to 253 characters. If unset, the key username is used if the Secret has it.
+                            description: Key in the Secret that contains the user name. If set, the key must exist. 1 to 253 characters. If unset, the username key is used if the Secret has it.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[A-Za-z0-9._-]+$
@@ -843,17 +843,17 @@ spec:
                         description: TLS settings for all nodes. Requires rediss:// URLs. If unset, rediss:// nodes are verified against the default certificate authorities.
                         properties:
                           caSecretRef:
-                            description: 'Secret that contains the trusted certificate authorities (one or more PEM certificates). Reloaded when it changes. If unset, the default authorities are used: the system''s, or the public web''s if the system has none.'
+                            description: Secret that contains the trusted certificate authorities (one or more PEM certificates). Reloaded when it changes. If unset, the system's CAs are used, or the public web CAs if the system has none.
                             properties:
                               key:
                                 default: ca.crt
-                                description: Key of the Secret that contains the certificates. 1 to 253 characters. Default ca.crt.
+                                description: Key in the Secret that contains the certificates. 1 to 253 characters. Default ca.crt.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[A-Za-z0-9._-]+$
                                 type: string
                               name:
-                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the file ca.crt in its secrets directory instead.
+                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the ca.crt file in its secrets directory instead.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -865,7 +865,7 @@ spec:
                             description: Secret whose keys tls.crt and tls.key contain the client certificate and its private key (PEM). Reloaded when it changes. If unset, no client certificate is presented.
                             properties:
                               name:
-                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the files tls.crt and tls.key in its secrets directory instead.
+                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the tls.crt and tls.key files in its secrets directory instead.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -885,19 +885,19 @@ spec:
                     type: object
                     x-kubernetes-validations:
                     - fieldPath: .nodes
-                      message: must be an odd number of nodes, so that there is always a majority
+                      message: must have an odd number of nodes, so that there is always a majority
                       reason: FieldValueInvalid
                       rule: size(self.nodes) % 2 == 1
                     - fieldPath: .nodes
-                      message: 'must be different servers: no host and port twice, also not with another database'
+                      message: 'must be different servers: the same host and port must not appear twice, even with different databases'
                       reason: FieldValueInvalid
                       rule: self.nodes.all(x, !x.url.contains('//') || self.nodes.exists_one(y, y.url.contains('//') && y.url.lowerAscii().replace('.:', ':').split('/')[2] == x.url.lowerAscii().replace('.:', ':').split('/')[2]))
                     - fieldPath: .nodes
-                      message: must be redis://host:port or rediss://host:port each, with the port and without user name, which goes into credentialsSecretRef.username
+                      message: must be redis://host:port or rediss://host:port, including the port; set the user name in credentialsSecretRef.username, not in the URL
                       reason: FieldValueInvalid
                       rule: self.nodes.all(x, x.url.matches('^rediss?://(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?[.]?|\\[[0-9A-Fa-f:]{2,39}\\]):([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])(/[0-9]{0,5})?$'))
                     - fieldPath: .nodes
-                      message: 'must not contain a password: put it into the Secret named by credentialsSecretRef'
+                      message: 'must not contain a password: move it to the Secret named by credentialsSecretRef'
                       reason: FieldValueForbidden
                       rule: self.nodes.all(x, !x.url.matches('^[a-z]+://[^/@]*:[^/@]*@'))
                     - fieldPath: .nodes
@@ -905,7 +905,7 @@ spec:
                       reason: FieldValueForbidden
                       rule: self.nodes.all(x, !x.url.matches('(?i)^([a-z]+://([^/@]*@)?([^/@]*,)?)?(169[.]254[.]|100[.]100[.]100[.]200([,:/]|$)|metadata[.]goog|instance-data[.]ec2[.]internal|\\[fe[89ab][0-9a-f]:|\\[fd00:ec2:|\\[64:ff9b:|\\[[0:]*:ffff:|\\[[0:]*:a9fe:)'))
                     - fieldPath: .nodes
-                      message: must all be rediss:// or all be redis://, because every node gets the password
+                      message: must all be rediss:// or all be redis://, because the password is sent to every node
                       reason: FieldValueInvalid
                       rule: self.nodes.all(x, x.url.startsWith('rediss://')) || self.nodes.all(x, !x.url.startsWith('rediss://'))
                     - fieldPath: .nodeTimeout
@@ -913,7 +913,7 @@ spec:
                       reason: FieldValueInvalid
                       rule: '!has(self.nodeTimeout) || (duration(self.nodeTimeout) >= duration(''1ms'') && duration(self.nodeTimeout) <= duration(''10s''))'
                     - fieldPath: .tls
-                      message: needs rediss:// URLs
+                      message: requires rediss:// URLs
                       reason: FieldValueForbidden
                       rule: '!has(self.tls) || self.nodes.all(x, x.url.startsWith(''rediss://''))'
                     - fieldPath: .keepTokens
@@ -934,25 +934,25 @@ spec:
                         description: Secret with the user name and the password for digest authentication. Reloaded when it changes. If unset, the sidecar does not authenticate.
                         properties:
                           name:
-                            description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the files username and password in its secrets directory instead.
+                            description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the username and password files in its secrets directory instead.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
                             type: string
                           passwordKey:
                             default: password
-                            description: Key of the Secret that contains the password, such as redis-password. 1 to 253 characters. Default password.
+                            description: Key in the Secret that contains the password, such as redis-password. 1 to 253 characters. Default password.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[A-Za-z0-9._-]+$
                             type: string
                           username:
-                            description: User name to log in with if the Secret has none. For Redis and Postgres, it may stand in the URL instead. 1 to 253 characters.
+                            description: User name to log in with if the Secret has none. For Redis and Postgres, it can be set in the URL instead. 1 to 253 characters.
                             maxLength: 253
                             minLength: 1
                             type: string
                           usernameKey:
-                            description: Key of the Secret that contains the user name, and that must then exist. 1 to 253 characters. If unset, the key username is used if the Secret has it.
+                            description: Key in the Secret that contains the user name. If set, the key must exist. 1 to 253 characters. If unset, the username key is used if the Secret has it.
                             maxLength: 253
                             minLength: 1
                             pattern: ^[A-Za-z0-9._-]+$
@@ -974,17 +974,17 @@ spec:
                         description: TLS settings for the servers, whose addresses must then use the secureClientPort. An empty object enables TLS with the default certificate authorities. If unset, connections are not encrypted.
                         properties:
                           caSecretRef:
-                            description: 'Secret that contains the trusted certificate authorities (one or more PEM certificates). Reloaded when it changes. If unset, the default authorities are used: the system''s, or the public web''s if the system has none.'
+                            description: Secret that contains the trusted certificate authorities (one or more PEM certificates). Reloaded when it changes. If unset, the system's CAs are used, or the public web CAs if the system has none.
                             properties:
                               key:
                                 default: ca.crt
-                                description: Key of the Secret that contains the certificates. 1 to 253 characters. Default ca.crt.
+                                description: Key in the Secret that contains the certificates. 1 to 253 characters. Default ca.crt.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[A-Za-z0-9._-]+$
                                 type: string
                               name:
-                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the file ca.crt in its secrets directory instead.
+                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the ca.crt file in its secrets directory instead.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -996,7 +996,7 @@ spec:
                             description: Secret whose keys tls.crt and tls.key contain the client certificate and its private key (PEM). Reloaded when it changes. If unset, no client certificate is presented.
                             properties:
                               name:
-                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the files tls.crt and tls.key in its secrets directory instead.
+                                description: Name of the Secret, in the policy's own namespace. 1 to 253 characters. Outside Kubernetes, the sidecar reads the tls.crt and tls.key files in its secrets directory instead.
                                 maxLength: 253
                                 minLength: 1
                                 pattern: ^[a-z0-9]([a-z0-9.-]*[a-z0-9])?$
@@ -1016,11 +1016,11 @@ spec:
                     type: object
                     x-kubernetes-validations:
                     - fieldPath: .servers
-                      message: must be host:port each
+                      message: must be host:port
                       reason: FieldValueInvalid
                       rule: self.servers.all(x, x.matches('^(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?[.]?|\\[[0-9A-Fa-f:]{2,39}\\]):([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])$'))
                     - fieldPath: .servers
-                      message: 'must not contain a password: put it into the Secret named by credentialsSecretRef'
+                      message: 'must not contain a password: move it to the Secret named by credentialsSecretRef'
                       reason: FieldValueForbidden
                       rule: self.servers.all(x, !x.matches('^[a-z]+://[^/@]*:[^/@]*@'))
                     - fieldPath: .servers
@@ -1028,7 +1028,7 @@ spec:
                       reason: FieldValueForbidden
                       rule: self.servers.all(x, !x.matches('(?i)^([a-z]+://([^/@]*@)?([^/@]*,)?)?(169[.]254[.]|100[.]100[.]100[.]200([,:/]|$)|metadata[.]goog|instance-data[.]ec2[.]internal|\\[fe[89ab][0-9a-f]:|\\[fd00:ec2:|\\[64:ff9b:|\\[[0:]*:ffff:|\\[[0:]*:a9fe:)'))
                     - fieldPath: .chroot
-                      message: must not have a segment . or .. and not lie below /zookeeper, which ZooKeeper keeps for itself
+                      message: must not contain a . or .. segment, or be under /zookeeper, which is reserved by ZooKeeper
                       reason: FieldValueInvalid
                       rule: '!self.chroot.matches(''(/[.][.]?(/|$)|^/zookeeper(/|$))'')'
                 type: object
@@ -1080,11 +1080,11 @@ spec:
                 type: object
                 x-kubernetes-validations:
                 - fieldPath: .allow
-                  message: 'must be key patterns: text without control characters and without / at its start or end, with ** only as the last segment'
+                  message: 'must be valid key patterns: no control characters, no leading or trailing /, and ** only as the last segment'
                   reason: FieldValueInvalid
                   rule: self.allow.all(x, x.matches('^([*][*]|([*]|[*]?[^*/[:cntrl:]]([*]?[^*/[:cntrl:]])*[*]?)(/+([*]|[*]?[^*/[:cntrl:]]([*]?[^*/[:cntrl:]])*[*]?))*(/+[*][*])?)$'))
                 - fieldPath: .allow
-                  message: must not have a segment . or .., which no key has
+                  message: must not contain a . or .. segment, because keys cannot contain one
                   reason: FieldValueInvalid
                   rule: self.allow.all(x, !x.matches('(^|/)[.][.]?(/|$)'))
               lease:
@@ -1188,7 +1188,7 @@ spec:
                   reason: FieldValueInvalid
                   rule: '!has(self.minHold) || duration(self.minHold) <= duration(self.maxTtl)'
                 - fieldPath: .idle
-                  message: must not be longer than lease.maxHold, which ends the lease first
+                  message: must not be longer than lease.maxHold, which would end the lease first
                   reason: FieldValueInvalid
                   rule: '!has(self.idle) || !has(self.maxHold) || duration(self.idle) <= duration(self.maxHold)'
               purpose:
@@ -1272,15 +1272,15 @@ spec:
                     type: object
                     x-kubernetes-validations:
                     - fieldPath: .requests.cpu
-                      message: must not be more than limits.cpu
+                      message: must not exceed limits.cpu
                       reason: FieldValueInvalid
                       rule: '!has(self.requests) || !has(self.limits) || !has(self.requests.cpu) || !has(self.limits.cpu) || quantity(string(self.requests.cpu)).compareTo(quantity(string(self.limits.cpu))) <= 0'
                     - fieldPath: .requests.memory
-                      message: must not be more than limits.memory
+                      message: must not exceed limits.memory
                       reason: FieldValueInvalid
                       rule: '!has(self.requests) || !has(self.limits) || !has(self.requests.memory) || !has(self.limits.memory) || quantity(string(self.requests.memory)).compareTo(quantity(string(self.limits.memory))) <= 0'
                     - fieldPath: .requests
-                      message: ephemeral-storage must not be more than limits.ephemeral-storage
+                      message: ephemeral-storage must not exceed limits.ephemeral-storage
                       reason: FieldValueInvalid
                       rule: '!has(self.requests) || !has(self.limits) || !has(self.requests.ephemeral__dash__storage) || !has(self.limits.ephemeral__dash__storage) || quantity(string(self.requests.ephemeral__dash__storage)).compareTo(quantity(string(self.limits.ephemeral__dash__storage))) <= 0'
                 type: object
@@ -1289,11 +1289,11 @@ spec:
             type: object
             x-kubernetes-validations:
             - fieldPath: .purpose
-              message: 'Correctness needs a backend of class Safe (postgres, etcd, zookeeper, kubernetes, bucket): redis and redlock are BestEffort; use Efficiency and fencing at the resource'
+              message: 'Correctness requires a backend of class Safe (postgres, etcd, zookeeper, kubernetes, bucket): redis and redlock are BestEffort; use Efficiency, and check fencing tokens at the protected resource'
               reason: FieldValueForbidden
               rule: self.purpose != 'Correctness' || !(has(self.backend.redis) || has(self.backend.redlock))
             - fieldPath: .purpose
-              message: 'Correctness needs a backend of class Safe (postgres, etcd, zookeeper, kubernetes, bucket): memory excludes only callers of the same sidecar'
+              message: 'Correctness requires a backend of class Safe (postgres, etcd, zookeeper, kubernetes, bucket): the memory backend only excludes callers of the same sidecar'
               reason: FieldValueForbidden
               rule: self.purpose != 'Correctness' || !has(self.backend.memory)
             - fieldPath: .acquire.order
@@ -1301,7 +1301,7 @@ spec:
               reason: FieldValueForbidden
               rule: '!has(self.backend.redlock) || self.acquire.order != ''Fifo'''
             - fieldPath: .acquire.retry.jitter
-              message: 'redlock needs Full: callers that split the vote must not retry together'
+              message: must be Full with redlock, so that callers that split the vote do not retry at the same time
               reason: FieldValueForbidden
               rule: '!has(self.backend.redlock) || self.acquire.retry.jitter == ''Full'''
             - fieldPath: .backend.redlock.nodeTimeout
@@ -1309,11 +1309,11 @@ spec:
               reason: FieldValueInvalid
               rule: '!has(self.backend.redlock) || !has(self.backend.redlock.nodeTimeout) || duration(self.backend.redlock.nodeTimeout) + duration(self.backend.redlock.nodeTimeout) + duration(self.backend.redlock.nodeTimeout) + duration(self.backend.redlock.nodeTimeout) + duration(self.backend.redlock.nodeTimeout) <= duration(self.lease.ttl)'
             - fieldPath: .lease.ttl
-              message: 'must be at least 1s with etcd: each renewal waits for a majority''s disks'
+              message: 'must be at least 1s with etcd: each renewal waits for a majority of the servers to write to disk'
               reason: FieldValueInvalid
               rule: '!has(self.backend.etcd) || duration(self.lease.ttl) >= duration(''1s'')'
             - fieldPath: .lease.ttl
-              message: 'must be at least 1s with zookeeper: each renewal waits for a majority''s disks'
+              message: 'must be at least 1s with zookeeper: each renewal waits for a majority of the servers to write to disk'
               reason: FieldValueInvalid
               rule: '!has(self.backend.zookeeper) || duration(self.lease.ttl) >= duration(''1s'')'
             - fieldPath: .lease.ttl
@@ -1325,11 +1325,11 @@ spec:
               reason: FieldValueInvalid
               rule: '!has(self.backend.bucket) || duration(self.lease.ttl) >= duration(''5s'')'
             - fieldPath: .backend
-              message: 'must stay with the same server and schema with purpose Correctness, since sidecars read a change at different times and one key would have two holders: delete the policy and create it again, then the operator waits until the leases of the old one have ended'
+              message: 'must keep the same server and schema while purpose is Correctness, because sidecars apply a change at different times, so a key could have two holders: delete and recreate the policy, and the operator will wait for the old policy''s leases to end'
               reason: FieldValueForbidden
               rule: '(self.purpose != ''Correctness'' && oldSelf.purpose != ''Correctness'') || ((has(self.backend.postgres) && has(oldSelf.backend.postgres) && self.backend.postgres.url.find(''/[A-Za-z0-9_.-]+([?].*)?$'').find(''^/[A-Za-z0-9_.-]+([?]host=.*)?'') == oldSelf.backend.postgres.url.find(''/[A-Za-z0-9_.-]+([?].*)?$'').find(''^/[A-Za-z0-9_.-]+([?]host=.*)?'') && self.backend.postgres.url.find(''[^/@]*/[A-Za-z0-9_.-]+([?].*)?$'').split(''/'')[0].split('','').exists(x, x in oldSelf.backend.postgres.url.find(''[^/@]*/[A-Za-z0-9_.-]+([?].*)?$'').split(''/'')[0].split('','')) && self.backend.postgres.schema == oldSelf.backend.postgres.schema) || (has(self.backend.etcd) && has(oldSelf.backend.etcd) && self.backend.etcd.endpoints.exists(x, oldSelf.backend.etcd.endpoints.exists(y, x.find(''[^/]+$'') == y.find(''[^/]+$'')))) || (has(self.backend.zookeeper) && has(oldSelf.backend.zookeeper) && self.backend.zookeeper.chroot == oldSelf.backend.zookeeper.chroot && self.backend.zookeeper.servers.exists(x, x in oldSelf.backend.zookeeper.servers)) || (has(self.backend.kubernetes) && has(oldSelf.backend.kubernetes)) || (has(self.backend.bucket) && has(oldSelf.backend.bucket) && (has(self.backend.bucket.url) ? self.backend.bucket.url : '''') == (has(oldSelf.backend.bucket.url) ? oldSelf.backend.bucket.url : '''') && (has(self.backend.bucket.endpoint) ? self.backend.bucket.endpoint : '''') == (has(oldSelf.backend.bucket.endpoint) ? oldSelf.backend.bucket.endpoint : '''')))'
             - fieldPath: .keys.prefix
-              message: 'must stay as it is with purpose Correctness, since sidecars read a change at different times and one key would have two holders: delete the policy and create it again, then the operator waits until the leases of the old one have ended'
+              message: 'is immutable while purpose is Correctness, because sidecars apply a change at different times, so a key could have two holders: delete and recreate the policy, and the operator will wait for the old policy''s leases to end'
               reason: FieldValueForbidden
               rule: (self.purpose != 'Correctness' && oldSelf.purpose != 'Correctness') || (self.keys.prefix == oldSelf.keys.prefix)
           status:
@@ -1424,7 +1424,7 @@ spec:
         title: LockPolicy
         type: object
         x-kubernetes-validations:
-        - message: metadata.name must be 1 to 63 lower-case letters, digits and -, starting and ending with a letter or digit
+        - message: metadata.name must be 1 to 63 lower-case letters, digits or hyphens, and must start and end with a letter or digit
           rule: self.metadata.name.matches('^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$')
     served: true
     storage: true

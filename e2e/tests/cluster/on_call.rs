@@ -249,7 +249,7 @@ pub(super) fn a_lost_lock_leaves_a_log_line_a_count_an_event_and_an_alert(kube: 
         events.contains("LeasesLost").then_some(events)
     });
     println!("{events}");
-    assert!(events.contains("the reason expired") && !events.contains("nightly"));
+    assert!(events.contains("(reason: expired)") && !events.contains("nightly"));
 
     kube.run(&["delete", "namespace", NAMESPACE, "--wait=false"]);
 }

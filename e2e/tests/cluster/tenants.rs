@@ -142,7 +142,9 @@ pub(super) fn a_policy_edit_does_not_steal_the_cloud_identity(kube: &KubeCluster
     ] {
         let bucket = json!({"bucket": {"url": url, "endpoint": format!("http://{host}")}});
         victim.set_backend_as_tenant(&bucket).unwrap();
-        victim.expect_refusal(&format!("cloud identity is not sent to {host}"));
+        victim.expect_refusal(&format!(
+            "refusing to send the pod's cloud identity to {host}"
+        ));
     }
     victim.delete_namespace();
 }

@@ -139,7 +139,7 @@ async fn config_errors_are_explained_and_a_new_secret_is_used_immediately() {
     assert_refused(
         valid.clone(),
         ErrorCategory::Config,
-        "refuses the credentials",
+        "rejected the credentials:",
     )
     .await;
 
@@ -174,7 +174,7 @@ async fn servers_that_cannot_store_locks_are_reported() {
             missing,
             (412, ""),
             ErrorCategory::Config,
-            "(If-Match) holds",
+            "valid precondition (If-Match)",
         ),
         (denied, denied, ErrorCategory::Config, "get, put and delete"),
         (
@@ -187,19 +187,19 @@ async fn servers_that_cannot_store_locks_are_reported() {
             missing,
             key_denied,
             ErrorCategory::Config,
-            "allow kms:GenerateDataKey",
+            "grant kms:GenerateDataKey",
         ),
         (
             expired,
             expired,
             ErrorCategory::Config,
-            "expired credentials",
+            "credentials as expired",
         ),
         (
             (404, "<html>"),
             (405, "<html>"),
             ErrorCategory::Config,
-            "check endpoint",
+            "check the endpoint",
         ),
         (missing, (200, ""), ErrorCategory::Unsafe, "two holders"),
     ] {
@@ -240,7 +240,10 @@ async fn a_deleted_or_invalid_object_is_noticed() {
 
     for (value, expected) in [
         (r#"{"format":1,"#.to_owned(), "cannot parse it"),
-        (" ".repeat(MAX_RECORD_BYTES + 1), "bytes, more than"),
+        (
+            " ".repeat(MAX_RECORD_BYTES + 1),
+            "bytes long, which exceeds the limit",
+        ),
     ] {
         server.request("PUT", &path, &value).unwrap();
         let error = a.expect_error(&acquire_request(KEY)).await.to_string();

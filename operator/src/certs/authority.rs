@@ -21,10 +21,10 @@ const MAX_CLOCK_SKEW: Duration = Duration::from_hours(1);
 #[derive(Debug, thiserror::Error)]
 pub(super) enum GenerateError {
     /// The random source failed, or a name is invalid.
-    #[error("the certificate cannot be created: {0}")]
+    #[error("failed to create the certificate: {0}")]
     Certificate(#[from] rcgen::Error),
     /// The TLS library does not accept the key.
-    #[error("the certificate cannot be used: {0}")]
+    #[error("failed to load the certificate: {0}")]
     Key(#[from] rustls::Error),
 }
 

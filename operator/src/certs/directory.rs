@@ -25,18 +25,18 @@ const POLL_INTERVAL: Duration = Duration::from_mins(1);
 /// Why `tls.crt` and `tls.key` cannot be served.
 #[derive(Debug, thiserror::Error)]
 enum CertificateLoadError {
-    #[error("{file} cannot be read: {source}")]
+    #[error("failed to read {file}: {source}")]
     Read {
         file: &'static str,
         source: io::Error,
     },
-    #[error("tls.crt holds no certificate in PEM")]
+    #[error("tls.crt contains no PEM certificate")]
     NoCertificate,
-    #[error("tls.key holds no private key in PEM that is not encrypted")]
+    #[error("tls.key contains no unencrypted PEM private key")]
     NoKey,
-    #[error("tls.crt holds a malformed certificate")]
+    #[error("tls.crt contains a malformed certificate")]
     Malformed,
-    #[error("tls.key is not the private key of the certificate in tls.crt: {0}")]
+    #[error("tls.key does not match the certificate in tls.crt: {0}")]
     Mismatch(#[from] rustls::Error),
     #[error("the certificate in tls.crt expired {} s ago", .seconds)]
     Expired { seconds: i64 },
@@ -67,7 +67,7 @@ pub(super) async fn run(
                 drop(latch.take());
             }
             Err(error) => {
-                tracing::error!(%error, directory = %directory.display(), "the webhook's certificate cannot be used");
+                tracing::error!(%error, directory = %directory.display(), "failed to load the webhook's certificate");
                 concern.raise(error.to_string());
             }
         }

@@ -106,8 +106,8 @@ impl CaPublisher {
                 Err(error) if error.is_conflict() => MAX_BACKOFF,
                 Err(error) => {
                     failures += 1;
-                    tracing::warn!(%error, configuration = self.config.configuration, "failed to publish the CA, will retry");
-                    concern.raise(format!("the CA is not published: {error}"));
+                    tracing::warn!(%error, configuration = self.config.configuration, "failed to publish the CA; will retry");
+                    concern.raise(format!("failed to publish the CA: {error}"));
                     backoff(failures)
                 }
             };
@@ -167,7 +167,7 @@ impl CaPublisher {
                 if bundle::has_garbage(ca_bundle(webhook)) {
                     tracing::warn!(
                         webhook = webhook.name,
-                        "removing text that is not a certificate from the caBundle"
+                        "removing data that is not a certificate from the caBundle"
                     );
                 }
                 (merged != ca_bundle(webhook)).then(|| {
@@ -248,9 +248,9 @@ impl PublishError {
 
 fn report_watch_error(concern: &HealthConcern, error: &watcher::Error) {
     concern.raise(format!(
-        "the webhook's configuration cannot be watched: {error}"
+        "failed to watch the webhook configuration: {error}"
     ));
-    tracing::warn!(%error, "the watch of the webhook's configuration failed, will retry");
+    tracing::warn!(%error, "failed to watch the webhook configuration; will retry");
 }
 
 fn ca_bundle(webhook: &MutatingWebhook) -> &[u8] {

@@ -104,7 +104,7 @@ async fn generate_with_retry(config: &SelfSignedConfig, clock: &Clock) -> Certif
     loop {
         match CertificateAuthority::generate(config, clock.wall()) {
             Ok(authority) => return authority,
-            Err(error) => tracing::error!(%error, "failed to generate a certificate, will retry"),
+            Err(error) => tracing::error!(%error, "failed to generate a certificate; will retry"),
         }
         clock.sleep(RETRY_DELAY).await;
     }

@@ -96,11 +96,11 @@ impl TryFrom<InjectionDefaultArgs> for SidecarDefaults {
             ConfigError::new(
                 RESOURCES,
                 problem,
-                format!("give JSON such as {DEFAULT_RESOURCES}"),
+                format!("use JSON such as {DEFAULT_RESOURCES}"),
             )
         })?;
         let env: Vec<EnvVar> = serde_json::from_str(&sidecar_env).map_err(|error| {
-            let remedy = r#"give a JSON list such as [{"name":"PAWL_LOG_LEVEL","value":"debug"}]"#;
+            let remedy = r#"use a JSON list such as [{"name":"PAWL_LOG_LEVEL","value":"debug"}]"#;
             ConfigError::new(ENV, error.to_string(), remedy)
         })?;
 
@@ -130,13 +130,13 @@ fn parse_user(text: &str) -> Result<Option<u32>, ConfigError> {
         (_, Ok(user)) if user != 0 => Ok(Some(user)),
         _ => {
             let problem = format!(
-                "`{}` is no user that the sidecar can run as",
+                "`{}` is not a valid user ID for the sidecar",
                 text.escape_debug()
             );
             Err(ConfigError::new(
                 USER,
                 problem,
-                "give a number above 0, or platform",
+                "use a number greater than 0, or `platform`",
             ))
         }
     }
@@ -146,21 +146,22 @@ fn parse_user(text: &str) -> Result<Option<u32>, ConfigError> {
 fn parse_mesh_ports(text: &str) -> Result<(String, String), ConfigError> {
     let invalid = |problem: &str| {
         let problem = format!("`{}` {problem}", text.escape_debug());
-        let remedy =
-            "give ANNOTATION=PORTS, such as config.linkerd.io/skip-inbound-ports=4567,4568";
+        let remedy = "use ANNOTATION=PORTS, such as config.linkerd.io/skip-inbound-ports=4567,4568";
         ConfigError::new(MESH_PORTS, problem, remedy)
     };
 
-    let (annotation, ports) = text.split_once('=').ok_or_else(|| invalid("has no ="))?;
+    let (annotation, ports) = text
+        .split_once('=')
+        .ok_or_else(|| invalid("is missing an equals sign"))?;
     if !inject::is_port_list_annotation(annotation) {
         return Err(invalid(
-            "names no annotation by which Istio or Linkerd exclude ports",
+            "does not start with an Istio or Linkerd annotation that excludes ports",
         ));
     }
 
     let is_allowed = |byte: u8| byte.is_ascii_digit() || b",-* ".contains(&byte);
     if !ports.bytes().all(is_allowed) {
-        return Err(invalid("lists something else than ports"));
+        return Err(invalid("contains an invalid port list"));
     }
 
     Ok((annotation.to_owned(), ports.to_owned()))

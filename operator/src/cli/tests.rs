@@ -71,37 +71,46 @@ fn errors_name_the_setting_and_the_remedy() {
     for (argument, expected) in [
         (
             "--release=Pawl",
-            "--release (PAWL_RELEASE): `Pawl` is not a name",
+            "--release (PAWL_RELEASE): `Pawl` is not a valid name",
         ),
-        ("--release=a.b", "is not a name; give 1 to 53"),
-        (too_long.as_str(), "is not a name"),
+        ("--release=a.b", "is not a valid name; use 1 to 53"),
+        (too_long.as_str(), "is not a valid name"),
         ("--namespace=-a", "--namespace (POD_NAMESPACE)"),
-        ("--pod-name=a..b", "is not the name of an object"),
+        ("--pod-name=a..b", "is not a valid object name"),
         (
             "--watch-namespace=a_b",
             "--watch-namespace (PAWL_WATCH_NAMESPACES)",
         ),
         (
             "--sidecar-image=",
-            "is not an image; give an image with its tag",
+            "is not a valid image reference; use an image with a tag",
         ),
-        ("--sidecar-image=a b", "is not an image"),
+        ("--sidecar-image=a b", "is not a valid image reference"),
         (
             "--sidecar-image-pull-policy=Sometimes",
-            "give Always, IfNotPresent or Never",
+            "use Always, IfNotPresent or Never",
         ),
         (
             "--sidecar-resources={\"limits\":{\"cpu\":\"much\"}}",
-            "limits.cpu is not a quantity; give JSON such as",
+            "limits.cpu is not a valid quantity; use JSON such as",
         ),
-        ("--sidecar-env={}", "give a JSON list such as"),
-        ("--sidecar-user=0", "give a number above 0, or platform"),
-        ("--sidecar-user=nobody", "is no user"),
-        ("--mesh-ports=9000", "has no =; give ANNOTATION=PORTS"),
-        ("--mesh-ports=example.org/ports=1", "names no annotation"),
+        ("--sidecar-env={}", "use a JSON list such as"),
+        (
+            "--sidecar-user=0",
+            "use a number greater than 0, or `platform`",
+        ),
+        ("--sidecar-user=nobody", "is not a valid user ID"),
+        (
+            "--mesh-ports=9000",
+            "is missing an equals sign; use ANNOTATION=PORTS",
+        ),
+        (
+            "--mesh-ports=example.org/ports=1",
+            "does not start with an Istio or Linkerd annotation",
+        ),
         (
             "--mesh-ports=config.linkerd.io/skip-inbound-ports=http",
-            "lists something else than ports",
+            "contains an invalid port list",
         ),
         (
             "--webhook-listen=webhook",
@@ -109,16 +118,16 @@ fn errors_name_the_setting_and_the_remedy() {
         ),
         (
             "--certs=/etc/passwd",
-            "is not a directory; give self, or a directory",
+            "is not a directory; use `self`, or a directory",
         ),
         ("--certs=", "is not a directory"),
-        ("--certs-lifetime=1m", "give a duration from 4h to 720h"),
+        ("--certs-lifetime=1m", "use a duration from 4h to 720h"),
         ("--admin=4601", "--admin (PAWL_ADMIN)"),
-        ("--linger=2m", "give a duration from 0s to 1m"),
-        ("--drain-timeout=2m", "give a duration from 0s to 1m"),
-        ("--drain-timeout=soon", "give a duration from 0s to 1m"),
-        ("--log-format=xml", "give text or json"),
-        ("--log-level=info=loud", "give error, warn, info"),
+        ("--linger=2m", "use a duration from 0s to 1m"),
+        ("--drain-timeout=2m", "use a duration from 0s to 1m"),
+        ("--drain-timeout=soon", "use a duration from 0s to 1m"),
+        ("--log-format=xml", "use text or json"),
+        ("--log-level=info=loud", "use error, warn, info"),
     ] {
         let error = parse_args(&[argument]).unwrap_err();
         assert!(error.contains(expected), "{argument}: {error}");

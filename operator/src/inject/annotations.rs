@@ -153,7 +153,8 @@ fn refuse_if_unknown(name: &str) -> Option<PodRefusal> {
 fn parse_policy_names(text: Option<&str>) -> Result<Vec<String>, PodRefusal> {
     let invalid = |problem: String| {
         let remedy = format!(
-            "name 1 to {MAX_POLICIES_PER_POD} LockPolicies of the pod's namespace, separated by commas"
+            "list 1 to {MAX_POLICIES_PER_POD} LockPolicies in the pod's namespace, separated by \
+             commas"
         );
         Err(PodRefusal::new(POLICIES, problem, remedy))
     };
@@ -162,27 +163,28 @@ fn parse_policy_names(text: Option<&str>) -> Result<Vec<String>, PodRefusal> {
         return invalid("is missing".to_owned());
     };
     if text.is_empty() {
-        return invalid("names no policy".to_owned());
+        return invalid("is empty".to_owned());
     }
     let count = text.split(',').count();
     if count > MAX_POLICIES_PER_POD {
-        return invalid(format!("names {count} policies"));
+        return invalid(format!("lists {count} policies"));
     }
 
     let names: Vec<&str> = text.split(',').map(str::trim).collect();
     let mut seen = BTreeSet::new();
     for name in &names {
         if name.is_empty() {
-            return invalid("has an empty name".to_owned());
+            return invalid("contains an empty name".to_owned());
         }
         if !is_policy_name(name) {
             return invalid(format!(
-                "{} is not a policy name (1 to {MAX_POLICY_NAME_LENGTH} of a-z, 0-9 and -)",
+                "{} is not a valid policy name (1 to {MAX_POLICY_NAME_LENGTH} lower-case letters, \
+                 digits or hyphens)",
                 quote(name)
             ));
         }
         if !seen.insert(*name) {
-            return invalid(format!("names {} twice", quote(name)));
+            return invalid(format!("lists {} twice", quote(name)));
         }
     }
 
@@ -196,7 +198,7 @@ fn parse_port(name: &str, text: &str) -> Result<u16, PodRefusal> {
         Ok(port) if is_all_digits && port >= MIN_UNPRIVILEGED_PORT => Ok(port),
         _ => Err(PodRefusal::new(
             name,
-            format!("{} is not a usable port", quote(text)),
+            format!("{} is not a valid port", quote(text)),
             "use a number from 1024 to 65535",
         )),
     }
@@ -208,7 +210,7 @@ fn parse_bool(name: &str, text: &str) -> Result<bool, PodRefusal> {
         "false" => Ok(false),
         _ => Err(PodRefusal::new(
             name,
-            format!("{} is neither true nor false", quote(text)),
+            format!("{} is not a valid boolean", quote(text)),
             r#"use "true" or "false""#,
         )),
     }
@@ -232,8 +234,8 @@ fn parse_image(text: &str) -> Result<String, PodRefusal> {
 
     Err(PodRefusal::new(
         IMAGE,
-        format!("{} is not an image reference", quote(text)),
-        "use one such as registry.example.org/pawl-sidecar:1.0.0, or remove the annotation",
+        format!("{} is not a valid image reference", quote(text)),
+        "use a reference such as registry.example.org/pawl-sidecar:1.0.0, or remove the annotation",
     ))
 }
 

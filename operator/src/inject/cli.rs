@@ -59,7 +59,7 @@ pub(super) fn conflicts(pod: RawPod<'_>, container: RawContainer<'_>) -> Vec<Pod
 
     let conflict = |mount: &Value| {
         if is_injected_mount(mount) {
-            let problem = format!("mounts {MOUNT_PATH} before the sidecar has written it");
+            let problem = format!("mounts {MOUNT_PATH} before the sidecar has populated it");
             let remedy = "remove the mount, or start the container after the sidecar";
             return starts_early.then(|| PodRefusal::new(&location, problem, remedy));
         }
@@ -72,7 +72,7 @@ pub(super) fn conflicts(pod: RawPod<'_>, container: RawContainer<'_>) -> Vec<Pod
         (gets_mount && overlaps).then(|| {
             let problem = format!("{} overlaps {MOUNT_PATH}", quote(path));
             let remedy = format!(
-                "use a different path, or remove {} and copy the program into your image",
+                "use a different path, or remove {} and copy the `pawl` binary into your image",
                 annotations::CLI
             );
             PodRefusal::new(&location, problem, remedy)

@@ -34,7 +34,7 @@ pub(super) fn find(pod: RawPod<'_>, settings: &PodSettings, is_injected: bool) -
         } else if !is_injected {
             refusals.push(PodRefusal::new(
                 container.field_path(),
-                format!("is named {SIDECAR_CONTAINER}, which is the sidecar's name"),
+                format!("the name {SIDECAR_CONTAINER} is reserved for the sidecar"),
                 "rename or remove the container; the webhook adds the sidecar",
             ));
         }
@@ -45,7 +45,7 @@ pub(super) fn find(pod: RawPod<'_>, settings: &PodSettings, is_injected: bool) -
         let names = pod.volumes().iter().filter_map(|v| v["name"].as_str());
         refusals.extend(names.filter(is_reserved).map(|name| {
             let problem = format!(
-                "{} is the name of one of the sidecar's volumes",
+                "the name {} is reserved for one of the sidecar's volumes",
                 quote(name)
             );
             PodRefusal::new("spec.volumes", problem, "rename or remove the volume")
@@ -63,7 +63,7 @@ fn pod_conflicts(pod: RawPod<'_>, is_injected: bool) -> Vec<PodRefusal> {
 
     if pod.name().len() > Owner::MAX_LEN {
         let problem = format!(
-            "names the owner of leases, which can have {} bytes",
+            "is too long to be used as the lease owner, which is limited to {} bytes",
             Owner::MAX_LEN
         );
         refusals.push(PodRefusal::new("metadata.name", problem, "shorten it"));
@@ -72,8 +72,9 @@ fn pod_conflicts(pod: RawPod<'_>, is_injected: bool) -> Vec<PodRefusal> {
     if spec["hostNetwork"] == true {
         refusals.push(PodRefusal::new(
             "spec.hostNetwork",
-            "all processes of the node could use the lock API",
-            "remove hostNetwork; or remove the label pawl.dev/inject and add a sidecar with a token yourself, see docs/injection.md, \"Pods on the node's network\"",
+            "would expose the lock API to every process on the node",
+            "remove hostNetwork, or remove the pawl.dev/inject label and add a sidecar with a \
+             token yourself (see \"Pods on the node's network\" in docs/injection.md)",
         ));
     }
 
@@ -89,14 +90,14 @@ fn pod_conflicts(pod: RawPod<'_>, is_injected: bool) -> Vec<PodRefusal> {
         refusals.push(PodRefusal::new(
             location,
             problem,
-            "remove the label pawl.dev/inject",
+            "remove the pawl.dev/inject label",
         ));
     }
 
     if has_annotation(MIRROR_ANNOTATION) {
         let problem =
-            "a static pod is defined by its file on the node, so the webhook cannot change it";
-        let remedy = "remove the label pawl.dev/inject, and add the sidecar to the file";
+            "a static pod is defined by a manifest on the node, so the webhook cannot change it";
+        let remedy = "remove the pawl.dev/inject label, and add the sidecar to the manifest";
         refusals.push(PodRefusal::new(MIRROR_ANNOTATION, problem, remedy));
     }
 
@@ -129,7 +130,10 @@ fn port_conflicts(container: RawContainer<'_>, settings: &PodSettings) -> Vec<Po
                 })?;
             Some(PodRefusal::new(
                 annotation,
-                format!("{}.ports uses {port} too", container.field_path()),
+                format!(
+                    "port {port} is already used in {}.ports",
+                    container.field_path()
+                ),
                 format!("set {annotation} to a free port"),
             ))
         })
@@ -158,7 +162,7 @@ fn mount_conflicts(container: RawContainer<'_>) -> Vec<PodRefusal> {
 
         let name = mount["name"].as_str().unwrap_or_default();
         if ALL_VOLUMES.iter().any(|volume| volume.name == name) {
-            let problem = format!("mounts {}, which is the sidecar's", quote(name));
+            let problem = format!("mounts {}, which is reserved for the sidecar", quote(name));
             refusals.push(PodRefusal::new(&location, problem, "remove the mount"));
             continue;
         }
@@ -168,7 +172,10 @@ fn mount_conflicts(container: RawContainer<'_>) -> Vec<PodRefusal> {
             .iter()
             .any(|volume| is_under(path, volume.mount_path))
         {
-            let problem = format!("{} is the path of the sidecar's files", quote(path));
+            let problem = format!(
+                "the path {} is reserved for the sidecar's files",
+                quote(path)
+            );
             refusals.push(PodRefusal::new(&location, problem, "use a different path"));
         }
     }

@@ -19,8 +19,12 @@ use super::{
 /// Parses the value of the annotation.
 pub(super) fn parse_annotation(text: &str) -> Result<LeaderKey, PodRefusal> {
     text.parse().map_err(|error| {
-        let remedy = "name a policy and a key, such as jobs/leader";
-        PodRefusal::new(LEADER, format!("in {}, {error}", quote(text)), remedy)
+        let remedy = "specify a policy and a key, such as jobs/leader";
+        PodRefusal::new(
+            LEADER,
+            format!("invalid value {}: {error}", quote(text)),
+            remedy,
+        )
     })
 }
 
@@ -42,12 +46,15 @@ pub(super) fn check_policy(
 
     let has_name = |policy: &&Arc<LockPolicy>| policy.metadata.name.as_deref() == Some(name);
     let Some(policy) = policies.iter().find(has_name) else {
-        return refuse(&format!("is not in {POLICIES}"), "add it there");
+        return refuse(
+            &format!("is not listed in {POLICIES}"),
+            "add it to that annotation",
+        );
     };
 
     if policy.spec.backend.selected().map(SelectedBackend::kind) == Some(BackendKind::Memory) {
         return refuse(
-            "has the backend memory, with which every pod would lead",
+            "uses the memory backend, so every pod would become the leader",
             "use a backend that the pods share",
         );
     }
@@ -69,7 +76,7 @@ pub(super) fn conflict(pod: RawPod<'_>, leader: Option<&LeaderKey>) -> Option<Po
             PodRefusal::new(
                 LEADER,
                 "was changed after the sidecar was added",
-                "set it in a pod that has no sidecar yet",
+                "set it on a pod that has no sidecar yet",
             )
         });
     }

@@ -265,7 +265,9 @@ impl LaterProxy {
     /// Returns the warning for the user who creates the pod.
     pub(super) fn warning(&self) -> String {
         format!(
-            "spec.initContainers[{}]: this proxy starts after {} and ends before the sidecar, so leases that are held when the pod ends remain until they expire; configure the mesh to start its proxy first, or release before the end",
+            "spec.initContainers[{}]: this proxy starts after {} and stops before the sidecar, so \
+             leases still held at shutdown remain until they expire; configure the mesh to start \
+             its proxy first, or release leases before shutdown",
             self.index,
             self.containers_between.join(", ")
         )

@@ -48,7 +48,7 @@ pub(super) struct WebhookMetrics(IntCounterVec);
 
 impl WebhookMetrics {
     pub(super) fn register(registry: &Registry) -> prometheus::Result<Self> {
-        let help = "Pods that were reviewed by the webhook.";
+        let help = "Total number of pod admission reviews, by result.";
         let counter = IntCounterVec::new(Opts::new(ADMISSIONS_METRIC, help), &["result"])?;
 
         // Create every series up front, so that it is exported as 0 before the first review.

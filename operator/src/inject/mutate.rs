@@ -60,7 +60,8 @@ pub(super) fn mutate(
         refusals.push(PodRefusal::new(
             IMAGE,
             "is not allowed, because that image would get the Secrets of the pod's policies",
-            "remove it, or have the cluster's administrator set sidecar.allowImageAnnotation in the chart",
+            "remove it, or ask the cluster administrator to set sidecar.allowImageAnnotation in \
+             the chart",
         ));
     }
     if !refusals.is_empty() {
@@ -135,7 +136,8 @@ fn inject(
     let excluded = excluded_ports(settings, defaults.bypass_mesh, policies);
     if excluded.outbound.contains(&mesh::HTTPS_PORT) {
         warnings.push(format!(
-            "{BYPASS_MESH}: all connections of the pod to port {} bypass the mesh, because a backend uses it",
+            "{BYPASS_MESH}: all of the pod's connections to port {} will bypass the mesh, because \
+             a backend uses that port",
             mesh::HTTPS_PORT
         ));
     }

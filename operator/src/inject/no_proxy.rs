@@ -68,7 +68,8 @@ pub(super) fn plan_update(container: RawContainer<'_>, url: &str) -> NoProxyUpda
     let may_be_imported = !missing.is_empty() && has_suspicious_import;
     let warn = |problem: &str| NoProxyUpdate {
         warning: Some(format!(
-            "{}: its proxy settings {problem}; add {host} to NO_PROXY and no_proxy there, or requests for locks go to the proxy",
+            "{}: its proxy settings {problem}; add {host} to NO_PROXY and no_proxy where they are \
+             defined, or lock requests will go through the proxy",
             container.field_path()
         )),
         ..NoProxyUpdate::default()
@@ -83,7 +84,7 @@ pub(super) fn plan_update(container: RawContainer<'_>, url: &str) -> NoProxyUpda
     let values = || lists.iter().filter_map(|list| list.value).chain([host]);
     let is_repeated = lists.len() + missing.len() > NO_PROXY_VARIABLES.len();
     if is_repeated || values().map(str::len).sum::<usize>() > MAX_LIST_BYTES {
-        return warn("are repeated or too long");
+        return warn("are duplicated or too long");
     }
 
     let mut union = BTreeSet::new();

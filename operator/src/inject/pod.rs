@@ -38,7 +38,7 @@ impl<'a> RawPod<'a> {
     /// has too many containers.
     pub(super) fn try_new(value: &'a Value) -> Result<Self, PodRefusal> {
         let type_error = |path: String, expected| {
-            PodRefusal::new(path, format!("is not {expected}"), "send a pod")
+            PodRefusal::new(path, format!("is not {expected}"), "send a valid pod")
         };
         let check_object = |path: &str, value: &Value| {
             if value.is_object() || value.is_null() {

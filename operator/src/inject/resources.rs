@@ -34,7 +34,7 @@ const RESOURCE_KINDS: [(&str, AmountGetter); 3] = [
 
 /// Parses the value of the `pawl.dev/resources` annotation.
 pub(super) fn parse_annotation(text: &str) -> Result<SidecarResources, PodRefusal> {
-    let remedy = || format!("give JSON such as {DEFAULT_RESOURCES}");
+    let remedy = || format!("use JSON such as {DEFAULT_RESOURCES}");
     parse(text).map_err(|problem| PodRefusal::new(RESOURCES, problem, remedy()))
 }
 
@@ -55,7 +55,7 @@ pub fn parse(text: &str) -> Result<SidecarResources, String> {
                 .and_then(get)
                 .is_some_and(|amount| !amount.is_valid())
             {
-                return Err(format!("{section}.{name} is not a quantity"));
+                return Err(format!("{section}.{name} is not a valid quantity"));
             }
         }
     }
@@ -63,7 +63,7 @@ pub fn parse(text: &str) -> Result<SidecarResources, String> {
     for (name, get) in RESOURCE_KINDS {
         let both = requests.and_then(get).zip(limits.and_then(get));
         if both.is_some_and(|(request, limit)| request.as_millionths() > limit.as_millionths()) {
-            return Err(format!("requests.{name} is more than limits.{name}"));
+            return Err(format!("requests.{name} exceeds limits.{name}"));
         }
     }
 
@@ -220,11 +220,11 @@ mod tests {
         for (text, expected) in [
             (
                 r#"{"limits":{"ephemeral-storage":"lots"}}"#,
-                "limits.ephemeral-storage is not a quantity",
+                "limits.ephemeral-storage is not a valid quantity",
             ),
             (
                 r#"{"requests":{"ephemeral-storage":"2Gi"},"limits":{"ephemeral-storage":"1Gi"}}"#,
-                "requests.ephemeral-storage is more than limits.ephemeral-storage",
+                "requests.ephemeral-storage exceeds limits.ephemeral-storage",
             ),
             (r#"{"limits":{"gpu":"1"}}"#, "gpu"),
         ] {

@@ -37,7 +37,7 @@ const MAX_NAME_CHARS: usize = 253;
 #[derive(Debug, thiserror::Error)]
 pub enum ReviewError {
     /// The body is not JSON.
-    #[error("the body is not JSON: {0}")]
+    #[error("the body is not valid JSON: {0}")]
     Json(#[source] serde_json::Error),
     /// The body is JSON, but has the wrong `kind` or `apiVersion`.
     #[error("the body is not a {META_KIND} of {META_API_VERSION_V1}")]
@@ -229,7 +229,7 @@ fn select_pod(request: &Value) -> Result<(&str, &Value), AdmissionDecision> {
     let namespaces = [&request["namespace"], &pod["metadata"]["namespace"]];
     let mut namespaces = namespaces.into_iter().filter_map(Value::as_str);
     let Some(namespace) = namespaces.find(|namespace| !namespace.is_empty()) else {
-        return deny("the request names no namespace");
+        return deny("the request has no namespace");
     };
 
     // The namespace becomes part of the paths of API calls. Its syntax is that of a policy's name.

@@ -113,8 +113,8 @@ fn plan(
         .map_or(Ok(None), LocationRecord::from_config_map);
     let Ok(stored_record) = parsed_record else {
         let reason = format!(
-            "this operator cannot read the ConfigMap {}, which says where the policy's keys \
-             are: upgrade the operator, or see docs/compatibility.md",
+            "this operator cannot parse the ConfigMap {}, which records where the policy's keys \
+             are stored: upgrade the operator, or see docs/compatibility.md",
             record::config_map_name(policy.name())
         );
         return (DeliveryOutcome::Invalid(reason), stored.clone());

@@ -48,8 +48,8 @@ pub(super) fn for_losses(policy: &str, reason: &str) -> Event {
         type_: EventType::Warning,
         reason: LEASES_LOST.to_owned(),
         note: Some(format!(
-            "lost leases of the policy {policy} with the reason {reason}; the log of the \
-             container {SIDECAR_CONTAINER} has the keys and the backend's last error"
+            "lost leases of the policy {policy} (reason: {reason}); see the {SIDECAR_CONTAINER} \
+             container's log for the keys and the last backend error"
         )),
         // Events with the same reason and action are merged into a series, which keeps the first
         // note. So the action must tell the causes apart, and the note must not have a count.

@@ -29,13 +29,13 @@ pub(super) struct StatusClient(Client<HttpConnector, Empty<Bytes>>);
 /// The reason why a sidecar's status could not be fetched.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum FetchError {
-    #[error("cannot be reached: {0}")]
+    #[error("failed to connect: {0}")]
     Unreachable(#[source] hyper_util::client::legacy::Error),
-    #[error("responds with {0}")]
+    #[error("unexpected status {0}")]
     Status(http::StatusCode),
     #[error(transparent)]
     Body(#[from] ReadBodyError),
-    #[error("does not respond within {} s", REQUEST_TIMEOUT.as_secs())]
+    #[error("no response within {} s", REQUEST_TIMEOUT.as_secs())]
     Timeout,
     #[error(transparent)]
     Report(#[from] ReportError),

@@ -173,12 +173,17 @@ async fn sync_label(context: &ReconcileContext, pod: &ObservedPod) -> Duration {
     let (namespace, name) = pod::namespace_and_name(&pod);
     match context.writer.write_leader_label(&pod, label).await {
         Ok(()) => {
-            tracing::info!(namespace, pod = name, ?label, "changed a leader's label");
+            tracing::info!(
+                namespace,
+                pod = name,
+                ?label,
+                "updated a pod's leader label"
+            );
             PAUSE_AFTER_WRITE
         }
         Err(error) if error.is_stale() => POLL_INTERVAL,
         Err(error) => {
-            tracing::warn!(namespace, pod = name, %error, "failed to change a leader's label");
+            tracing::warn!(namespace, pod = name, %error, "failed to update a pod's leader label");
             PAUSE_AFTER_ERROR
         }
     }
@@ -199,7 +204,7 @@ async fn poll(context: &ReconcileContext, pod: &ObservedPod) -> LeaseReport {
             .leader_token
             .map_or(LeaseReport::NoLease, LeaseReport::Lease),
         Err(error) => {
-            tracing::debug!(namespace, pod = name, %error, "a candidate is silent");
+            tracing::debug!(namespace, pod = name, %error, "failed to fetch a leader candidate's status");
             LeaseReport::Silent
         }
     }

@@ -18,7 +18,8 @@ pub fn validate(policy: &ObservedPolicy) -> Result<Arc<LockPolicy>, String> {
     let parsed = parse_policy(policy)?;
     if policy.document().to_string().len() > MAX_DOCUMENT_BYTES {
         return Err(format!(
-            "the policy is longer than the {MAX_DOCUMENT_BYTES} bytes that sidecars read: remove entries from keys.allow"
+            "the policy exceeds the sidecar's limit of {MAX_DOCUMENT_BYTES} bytes: remove entries \
+             from keys.allow"
         ));
     }
 

@@ -76,7 +76,7 @@ fn errors_name_the_invalid_setting() {
             "--drain-timeout (PAWL_DRAIN_TIMEOUT)",
         ),
         (["--drain-timeout", "61m"], "too long"),
-        (["--log-format", "xml"], "give text or json"),
+        (["--log-format", "xml"], "use text or json"),
         (["--log-level", "info,=x=y"], "--log-level (PAWL_LOG_LEVEL)"),
         (["--max-keys", "0"], "--max-keys (PAWL_MAX_KEYS)"),
         (

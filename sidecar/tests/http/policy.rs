@@ -23,8 +23,8 @@ fn invalid_policy_is_503_with_the_reason() {
     });
 
     for (policy, expected) in [
-        ("wrong", "w.yaml: the policy is refused: spec.lease.ttl: "),
-        ("syntax", "syntax.yaml: the document cannot be read"),
+        ("wrong", "w.yaml: invalid policy: spec.lease.ttl: "),
+        ("syntax", "syntax.yaml: failed to parse the document"),
     ] {
         for (method, path) in [
             ("POST", format!("/v1/locks/{policy}/k")),

@@ -430,7 +430,7 @@ fn misspelled_log_level_is_rejected_and_fatal_errors_are_always_logged() {
         .unwrap();
     let text = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(64), "{text}");
-    assert!(text.contains("`inof` is not a level"), "{text}");
+    assert!(text.contains("`inof` is not a valid log level"), "{text}");
 
     let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
     let admin = listener.local_addr().unwrap().to_string();

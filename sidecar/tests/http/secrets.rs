@@ -65,11 +65,11 @@ fn an_unusable_authority_is_named_and_has_its_path_only_outside_a_pod() {
     for (is_in_pod, expected) in [
         (
             true,
-            "the key root.pem of the Secret ca holds no certificate",
+            "the key root.pem of the Secret ca contains no certificate",
         ),
         (
             false,
-            "the key root.pem of the Secret ca (the file mount/p/ca.crt) holds no certificate",
+            "the key root.pem of the Secret ca (the file mount/p/ca.crt) contains no certificate",
         ),
     ] {
         let report = check(backend, &[("ca.crt", "text")], is_in_pod);

@@ -225,7 +225,8 @@ impl EtcdStore {
             }
         }
 
-        let message = "too many sidecars write the keys of the scope at once";
+        let message = "the etcd write conflicted repeatedly: too many sidecars are writing to \
+                       this policy's keys concurrently";
         Err(BackendError::new(
             ErrorCategory::Unavailable,
             CallOutcome::NotApplied,

@@ -86,7 +86,7 @@ impl<C> OpenConnection<C> {
     /// Returns a fresh handle to the same connection, to put it back into use after it proved to be
     /// merely slow.
     pub(super) fn revive(&self) -> Self {
-        debug!(connection = %self.label, age = ?self.age(), "revived a silent connection");
+        debug!(connection = %self.label, age = ?self.age(), "an unresponsive connection recovered");
         Self {
             connection: Arc::clone(&self.connection),
             label: self.label,
@@ -185,7 +185,7 @@ impl<C> OpenConnection<C> {
             let limit = timeout.current(Instant::now());
             let silent_for = connection.silent_for_after_reading(limit).await;
             if silent_for >= limit {
-                debug!(connection = %connection.label, ?silent_for, "a connection went silent");
+                debug!(connection = %connection.label, ?silent_for, "a connection stopped responding");
                 timeout.record_silence(Instant::now());
                 return connection.silent.cancel();
             }

@@ -163,7 +163,13 @@ async fn the_debug_log_follows_a_connection() {
     let log = std::fs::read_to_string(log).unwrap();
     let label = format!("connection={} ", connection.label());
     let lines: Vec<_> = log.lines().filter(|it| it.contains(&label)).collect();
-    let events = ["opened", "went silent", "replacing", "revived", "discarded"];
+    let events = [
+        "opened",
+        "stopped responding",
+        "replacing",
+        "recovered",
+        "discarded",
+    ];
     assert_eq!(lines.len(), events.len(), "{log}");
     for (line, event) in lines.iter().zip(events) {
         assert!(line.contains(event), "{log}");

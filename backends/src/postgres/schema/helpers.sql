@@ -11,7 +11,7 @@ CREATE OR REPLACE FUNCTION "pawl".check_revision(p_revision integer, p_response 
 LANGUAGE plpgsql STABLE AS $$
 BEGIN
   IF p_revision NOT BETWEEN "pawl".min_revision() AND "pawl".revision() THEN
-    RAISE EXCEPTION 'the schema "pawl" serves the revisions % to %, and the sidecar has %',
+    RAISE EXCEPTION 'the schema "pawl" supports revisions % to %, but the sidecar uses revision %',
       "pawl".min_revision(), "pawl".revision(), p_revision
       USING ERRCODE = CASE WHEN p_revision > "pawl".revision() THEN 'PW002' ELSE 'PW001' END;
   END IF;

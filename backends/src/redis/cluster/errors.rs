@@ -31,8 +31,8 @@ pub(super) fn parse_redirect(error: &BackendError) -> Option<ClusterRedirect> {
 /// Creates the error for a call that was still redirected when its retries ended.
 pub(super) fn unfinished_migration_error(slot: u16) -> BackendError {
     let message = format!(
-        "the slot {slot} of the Redis Cluster is still moving to another node: wait for the \
-         resharding, or finish an interrupted one with `redis-cli --cluster fix`"
+        "Redis Cluster slot {slot} is still migrating to another node: wait for the resharding to \
+         finish or, if it was interrupted, run `redis-cli --cluster fix`"
     );
     BackendError::not_applied(ErrorCategory::Unavailable, message)
 }
@@ -40,7 +40,7 @@ pub(super) fn unfinished_migration_error(slot: u16) -> BackendError {
 /// Creates the error for a node that has not joined the cluster, or has left it.
 pub(super) fn no_slots_error(address: &str) -> BackendError {
     let message = format!(
-        "the node {address} knows no slots of a Redis Cluster: create the cluster, or name its \
+        "the node {address} reports no Redis Cluster slots: create the cluster, or list its \
          members in redis.cluster.nodes"
     );
     BackendError::not_applied(ErrorCategory::Unavailable, message)
@@ -55,12 +55,14 @@ pub(super) fn explain_slots_error(error: BackendError, address: &str) -> Backend
 
     let (reason, message) = if source.code() == Some("NOPERM") {
         let message = format!(
-            "the node {address} of the Redis Cluster denies the user `CLUSTER SLOTS`: grant it +cluster|slots"
+            "the Redis Cluster node {address} denied `CLUSTER SLOTS`: grant the user \
+             +cluster|slots"
         );
         (status_reasons::AUTH_FAILED, message)
     } else if format!("{source}").contains("cluster support disabled") {
         let message = format!(
-            "the server {address} belongs to no Redis Cluster: name it in redis.url instead of redis.cluster"
+            "the server {address} is not part of a Redis Cluster: use redis.url instead of \
+             redis.cluster"
         );
         (status_reasons::UNREACHABLE, message)
     } else {

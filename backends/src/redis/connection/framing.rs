@@ -53,7 +53,7 @@ impl RespFraming {
 
         if let [kind, text @ .., b'\r', b'\n'] = self.line.as_slice() {
             let (values, bytes) = announced_content(*kind, text).ok_or_else(|| {
-                io::Error::new(io::ErrorKind::InvalidData, "a response is not RESP")
+                io::Error::new(io::ErrorKind::InvalidData, "the response is not valid RESP")
             })?;
             self.size.add(values.saturating_mul(VALUE_BYTES))?;
             self.size.add(bytes)?;

@@ -78,7 +78,7 @@ impl Dialer for RedisDialer {
             }
         };
         let timeout_error = |_| {
-            let message = format!("the Redis server {} does not respond", endpoint.name());
+            let message = format!("the Redis server {} is not responding", endpoint.name());
             BackendError::not_applied(ErrorCategory::Connection, message)
         };
         let dialed = timeout(endpoint.connect_timeout, dialed).await;
@@ -117,7 +117,8 @@ async fn connect_to_primary(
             ErrorCategory::Unavailable,
             CallOutcome::NotApplied,
             format!(
-                "the Sentinels name {} as the primary {}, and it is a replica: a failover is under way",
+                "the Sentinels report {} as the primary for {}, but it is a replica: a failover \
+                 is in progress",
                 endpoint.name(),
                 sentinels.name()
             ),

@@ -145,8 +145,9 @@ impl SentinelClient {
         let Some(primary) = chosen else {
             return Err(match best_error {
                 Some(best_error) if reports.is_empty() => best_error,
-                _ if reports.is_empty() => self.lookup_error("no Sentinel responds"),
-                _ => self.lookup_error("the Sentinels that respond are behind the last failover"),
+                _ if reports.is_empty() => self.lookup_error("no Sentinel responded"),
+                _ => self
+                    .lookup_error("the Sentinels that responded have not seen the latest failover"),
             });
         };
 
@@ -161,7 +162,7 @@ impl SentinelClient {
         RedisBackendError::new(
             ErrorCategory::Connection,
             CallOutcome::NotApplied,
-            format!("the primary {} cannot be found: {problem}", self.name),
+            format!("cannot find the primary {}: {problem}", self.name),
         )
     }
 
@@ -185,7 +186,7 @@ impl SentinelClient {
                 Err(RedisBackendError::new(
                     ErrorCategory::Connection,
                     CallOutcome::NotApplied,
-                    format!("the Sentinel {} does not respond", node.name()),
+                    format!("the Sentinel {} is not responding", node.name()),
                 ))
             })?;
 
@@ -193,10 +194,7 @@ impl SentinelClient {
             RedisBackendError::new(
                 ErrorCategory::Protocol,
                 CallOutcome::NotApplied,
-                format!(
-                    "the Sentinel {} sent a response that is not understood",
-                    node.name()
-                ),
+                format!("the Sentinel {} sent an unexpected response", node.name()),
             )
         })
     }
@@ -211,18 +209,20 @@ impl SentinelClient {
 
         if detail_contains("No such master") {
             config_error(format!(
-                "the Sentinel {} does not know a primary called {}: compare masterName with `SENTINEL MASTERS`",
+                "the Sentinel {} does not monitor a primary named {}: check masterName against \
+                 `SENTINEL MASTERS`",
                 node.name(),
                 self.name
             ))
         } else if detail_contains("unknown command") {
             config_error(format!(
-                "the server {} is not a Sentinel: sentinel.nodes takes Sentinels, usually at port 26379",
+                "the server {} is not a Sentinel: sentinel.nodes must list Sentinels, usually on \
+                 port 26379",
                 node.name()
             ))
         } else if error.code() == Some("NOPERM") {
             config_error(format!(
-                "the Sentinel {} denies its user the look-up of the primary: grant it \
+                "the Sentinel {} denied the lookup of the primary: grant the user \
                  +sentinel|master +sentinel|get-master-addr-by-name",
                 node.name()
             ))

@@ -14,20 +14,16 @@ use crate::problem::Problem;
 const TEXT_PLAIN: &str = "text/plain; charset=utf-8";
 const APPLICATION_JSON: &str = "application/json";
 
-const NOT_FOUND: Problem = Problem::new(
-    StatusCode::NOT_FOUND,
-    "not_found",
-    "There is nothing at this path",
-);
+const NOT_FOUND: Problem = Problem::new(StatusCode::NOT_FOUND, "not_found", "Not found");
 const METHOD_NOT_ALLOWED: Problem = Problem::new(
     StatusCode::METHOD_NOT_ALLOWED,
     "method_not_allowed",
-    "The method is not allowed at this path",
+    "Method not allowed",
 );
 const METRICS_FAILED: Problem = Problem::new(
     StatusCode::INTERNAL_SERVER_ERROR,
     "metrics_failed",
-    "The metrics cannot be written",
+    "Failed to encode the metrics",
 );
 
 impl AdminState {
@@ -56,7 +52,7 @@ impl AdminState {
                 build_response(StatusCode::OK, APPLICATION_JSON, status.to_string())
             }
             _ => {
-                let detail = "this server has /livez, /readyz, /metrics and /status";
+                let detail = "the available paths are /livez, /readyz, /metrics and /status";
                 NOT_FOUND.with_detail(detail).to_response()
             }
         }

@@ -31,7 +31,7 @@ struct ReadinessState {
 
 /// Keeps the daemon unready until it is dropped.
 #[derive(Debug)]
-#[must_use = "a latch that is dropped at once holds nothing"]
+#[must_use = "the latch is released as soon as it is dropped"]
 pub struct ReadinessLatch {
     id: u64,
     readiness: Readiness,

@@ -38,7 +38,7 @@ impl<E: Into<BoxError> + Send + 'static> TaskOutput for Result<(), E> {
 #[derive(Debug, thiserror::Error)]
 pub enum TaskError {
     /// An essential task exited before the drain began.
-    #[error("the essential task `{name}` ended")]
+    #[error("the essential task `{name}` exited unexpectedly")]
     Exited {
         /// The task's name.
         name: &'static str,
@@ -58,7 +58,7 @@ pub enum TaskError {
         name: &'static str,
     },
     /// Tasks were still running at the end of the grace period, and were aborted.
-    #[error("still running after the {}s given for the drain: {}", .grace.as_secs_f64(), .names.join(", "))]
+    #[error("tasks still running after the {}s drain timeout: {}", .grace.as_secs_f64(), .names.join(", "))]
     Stuck {
         /// The names of the aborted tasks, sorted.
         names: Vec<&'static str>,
@@ -66,7 +66,7 @@ pub enum TaskError {
         grace: Duration,
     },
     /// The drain was forced while tasks were running, and they were aborted.
-    #[error("ended by force while running: {}", .names.join(", "))]
+    #[error("a forced shutdown aborted these tasks: {}", .names.join(", "))]
     Forced {
         /// The names of the aborted tasks, sorted.
         names: Vec<&'static str>,

@@ -135,7 +135,7 @@ async fn tasks_that_exceed_the_grace_period_are_aborted_and_named() {
         .unwrap_err();
     assert_eq!(
         failure.to_string(),
-        "still running after the 0.03s given for the drain: stuck"
+        "tasks still running after the 0.03s drain timeout: stuck"
     );
     assert_eq!(
         dropped.try_recv(),

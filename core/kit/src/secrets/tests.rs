@@ -75,7 +75,7 @@ fn an_unreadable_file_is_reported_with_path_and_cause() {
     );
     assert_eq!(
         message(b"hunter2\xff"),
-        "DIR/payments/password is not UTF-8 text"
+        "DIR/payments/password is not valid UTF-8"
     );
 
     fs::remove_file(&password).unwrap();

@@ -68,7 +68,7 @@ fn is_export_enabled(read: &impl Fn(&str) -> Option<String>) -> Result<bool, Str
         Some("none") => return Ok(false),
         Some(other) => {
             return Err(format!(
-                "OTEL_TRACES_EXPORTER is `{other}`; give otlp or none"
+                "unsupported OTEL_TRACES_EXPORTER `{other}`; use otlp or none"
             ));
         }
     }
@@ -76,7 +76,8 @@ fn is_export_enabled(read: &impl Fn(&str) -> Option<String>) -> Result<bool, Str
     match exporter_setting(read, "PROTOCOL").as_deref() {
         None | Some("http/protobuf") => Ok(true),
         Some(other) => Err(format!(
-            "OTEL_EXPORTER_OTLP_PROTOCOL is `{other}`; give http/protobuf, the collector's port 4318"
+            "unsupported OTEL_EXPORTER_OTLP_PROTOCOL `{other}`; use http/protobuf (the \
+             collector's port 4318)"
         )),
     }
 }

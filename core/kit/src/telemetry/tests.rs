@@ -444,7 +444,7 @@ async fn a_failing_collector_is_logged_once_and_has_no_other_effect() {
 
     let logged: Vec<_> = lines
         .iter()
-        .filter(|line| line["message"] == "spans cannot be exported")
+        .filter(|line| line["message"] == "failed to export spans")
         .collect();
     assert_eq!(logged.len(), 1, "{lines:?}");
     assert!(
@@ -458,7 +458,7 @@ async fn a_failing_collector_is_logged_once_and_has_no_other_effect() {
 
     let logged: Vec<_> = lines
         .iter()
-        .filter(|line| line["message"] == "spans cannot be exported")
+        .filter(|line| line["message"] == "failed to export spans")
         .collect();
     assert_eq!(logged.len(), 1, "{lines:?}");
     assert!(
@@ -479,7 +479,7 @@ async fn a_silent_collector_delays_shutdown_by_five_seconds_at_most() {
     .await;
 
     let last = lines.last().unwrap();
-    assert_eq!(last["message"], "the last spans could not be exported");
+    assert_eq!(last["message"], "failed to export the remaining spans");
     assert!(last["error"].as_str().unwrap().contains("5s"), "{last}");
 }
 

@@ -98,8 +98,8 @@ impl HttpClient for OtlpTransport {
         };
         if std::mem::replace(&mut *self.last_failure.lock(), failure.clone()) != failure {
             match failure {
-                Some(cause) => tracing::warn!(%cause, "spans cannot be exported"),
-                None => tracing::info!("spans are exported again"),
+                Some(cause) => tracing::warn!(%cause, "failed to export spans"),
+                None => tracing::info!("resumed exporting spans"),
             }
         }
 

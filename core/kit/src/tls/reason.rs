@@ -31,38 +31,43 @@ pub fn tls_error_reason(error: &Error) -> &'static str {
 pub fn tls_explanation(reason: &str) -> &'static str {
     match reason {
         "not_tls" => {
-            "does not speak TLS at this port: use its TLS port, or leave TLS out of the policy \
-             (in the URL of Postgres, write sslmode=disable)"
+            "does not use TLS on this port: use its TLS port, or remove TLS from the policy (for \
+             Postgres, add sslmode=disable to the URL)"
         }
         "tls_expected" => {
-            "speaks TLS at this port: use TLS in the policy, or its port for plain text"
+            "expects TLS on this port: enable TLS in the policy, or use the server's plaintext \
+             port"
         }
         "no_subject_alt_name" => {
-            "has a certificate with a common name (CN) alone, which does not count: issue one with a subjectAltName, \
-             or give its authority and set sslmode=verify-ca (Postgres) or tlsVerify: CA (Redis; \
-             ssl_check_hostname=false with --backend)"
+            "presented a certificate with only a common name (CN): issue one with a \
+             subjectAltName, or provide its CA and set sslmode=verify-ca (Postgres) or tlsVerify: \
+             CA (Redis; ssl_check_hostname=false with --backend)"
         }
         "name_mismatch" => {
-            "has a certificate for another name: correct the address, or give that name as tls.serverName"
+            "presented a certificate for a different host name: fix the address, or set \
+             tls.serverName to that name"
         }
         "certificate_version" => {
-            "has an X.509 certificate of version 1: issue one of version 3, with a subjectAltName"
+            "presented an X.509 version 1 certificate: issue a version 3 certificate with a \
+             subjectAltName"
         }
         "certificate_is_authority" => {
             "presented a CA certificate instead of a server certificate: issue one for the server \
-             from a CA of your own, and put that CA into ca.crt"
+             from a CA of your own, and add that CA to ca.crt"
         }
-        "certificate_expired" => "has a certificate that expired: renew it",
+        "certificate_expired" => "presented an expired certificate: renew it",
         "certificate_not_yet_valid" => {
-            "has a certificate that is not valid yet: compare the clocks"
+            "presented a certificate that is not valid yet: check the clocks on both machines"
         }
         "unknown_ca" => {
-            "has a certificate of an authority that is not trusted: put that authority into ca.crt, \
-             or name its file in the URL of --backend (sslrootcert, ssl_ca_certs)"
+            "presented a certificate signed by an unknown CA: add that CA to ca.crt, or set its \
+             path in the --backend URL (sslrootcert, ssl_ca_certs)"
         }
-        "client_certificate_required" => "wants a client certificate: give tls.clientCertSecretRef",
+        "client_certificate_required" => {
+            "requires a client certificate: set tls.clientCertSecretRef"
+        }
         "client_certificate_expired" | "client_unknown_ca" | "client_certificate_refused" => {
-            "refuses the sidecar's client certificate"
+            "rejected the sidecar's client certificate"
         }
         _ => "cannot be trusted",
     }

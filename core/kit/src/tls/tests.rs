@@ -311,20 +311,22 @@ fn bad_files_are_named_with_the_problem() {
     let (category, text) = message("hello", &one.certificate, &one.key);
     assert_eq!(category, "certificate_malformed");
     assert!(
-        text.starts_with("DIR/p/ca.crt holds no certificate"),
+        text.starts_with("DIR/p/ca.crt contains no certificate"),
         "{text}"
     );
 
     let (category, text) = message(&ca.pem(), &one.certificate, &two.key);
     assert_eq!(category, "key_mismatch");
     assert!(
-        text.starts_with("DIR/p/tls.crt and DIR/p/tls.key cannot be used together"),
+        text.starts_with(
+            "DIR/p/tls.crt and DIR/p/tls.key are not a valid certificate and key pair"
+        ),
         "{text}"
     );
 
     let (_, text) = message(&ca.pem(), &one.certificate, &one.certificate);
     assert!(
-        text.starts_with("DIR/p/tls.key holds no private key"),
+        text.starts_with("DIR/p/tls.key contains no private key"),
         "{text}"
     );
 
@@ -340,7 +342,7 @@ fn bad_files_are_named_with_the_problem() {
     );
     assert_eq!(category, "authority_unusable");
     assert!(
-        text.starts_with("DIR/p/ca.crt holds a certificate that cannot be used as an authority"),
+        text.starts_with("DIR/p/ca.crt contains an invalid CA certificate"),
         "{text}"
     );
 

@@ -13,7 +13,7 @@ pub enum PercentDecodeError {
     #[error("a % is not followed by two hexadecimal digits")]
     InvalidEscape,
     /// The decoded bytes are not UTF-8.
-    #[error("its bytes are not UTF-8")]
+    #[error("it is not valid UTF-8")]
     InvalidUtf8,
 }
 

@@ -57,7 +57,7 @@ async fn a_policy_recreated_on_another_server_waits_until_all_sidecars_drop_the_
 
     let is_held_back = |status: &Value| {
         condition(status, "Propagated") == "False/HeldBack"
-            && status.to_string().contains("do not respond: app-1.")
+            && status.to_string().contains("are not responding: app-1.")
     };
     harness
         .wait_for_status("shop", "payments", "held back", is_held_back)
@@ -194,8 +194,7 @@ async fn the_api_server_rejects_the_edit(harness: &OperatorHarness) {
 
     let rejection = rejection.expect_err("the request is rejected").to_string();
     assert!(
-        rejection.contains("spec.backend")
-            && rejection.contains("delete the policy and create it again"),
+        rejection.contains("spec.backend") && rejection.contains("delete and recreate the policy"),
         "{rejection}"
     );
 }

@@ -98,7 +98,7 @@ fn no_password_goes_to_a_server_that_it_is_not_meant_for() {
     let url = format!("postgres://app@127.0.0.1:{}/shop.prod", server.port());
 
     for (variables, expected) in [
-        ("PGPASSWORD=s3cret PGSSLMODE=require", "does not speak TLS"),
+        ("PGPASSWORD=s3cret PGSSLMODE=require", "does not use TLS"),
         ("PGPASSWORD=s3cret PGHOST=other", "requires a password"),
         ("", "requires a password"),
     ] {
@@ -133,8 +133,10 @@ fn prismas_url_shares_its_locks_and_leaves_the_applications_schema_alone() {
         .run(&format!("-n --backend {sqlalchemy} k"), "true")
         .assert_exit(EXIT_BUSY);
 
-    lock(&fixture, "PAWL_SET=backend.postgres.schema=public", &url)
-        .assert_exit_with(EXIT_UNAVAILABLE, "has other tables, such as \"orders\"");
+    lock(&fixture, "PAWL_SET=backend.postgres.schema=public", &url).assert_exit_with(
+        EXIT_UNAVAILABLE,
+        "contains other tables, such as \"orders\"",
+    );
     let tables = server.sql("SELECT tablename FROM pg_tables WHERE schemaname = 'public'");
     assert_eq!(tables, ["orders"]);
 }
@@ -170,7 +172,7 @@ fn a_certificate_without_a_host_name_needs_its_authority_and_an_explicit_request
         lock(format!("{url}?{any_name}&{file}=ca.crt")).assert_exit(0);
 
         for (query, reason) in [
-            (format!("{any_name}&{file}=other.crt"), "not trusted"),
+            (format!("{any_name}&{file}=other.crt"), "unknown CA"),
             (format!("{file}=ca.crt"), "common name"),
             (any_name.to_owned(), "common name"),
         ] {

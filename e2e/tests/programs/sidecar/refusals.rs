@@ -157,7 +157,10 @@ async fn recovering_backend_problem() -> String {
     // The detail names the nodes, in the order of their responses.
     let detail = response.body["detail"].take();
     assert!(
-        detail.as_str().unwrap().contains("does not count yet"),
+        detail
+            .as_str()
+            .unwrap()
+            .contains("does not count toward the quorum yet"),
         "{detail}"
     );
     response.body["detail"] = "DETAIL".into();

@@ -63,5 +63,10 @@ async fn a_missing_container_and_a_wrong_key_are_explained() {
         login: Arc::new(move || Ok(Some(login.clone()))),
         ..config(&server)
     };
-    assert_refused(wrong_key, ErrorCategory::Config, "refuses the credentials").await;
+    assert_refused(
+        wrong_key,
+        ErrorCategory::Config,
+        "rejected the credentials:",
+    )
+    .await;
 }

@@ -106,9 +106,9 @@ async fn a_wrong_login_is_refused_with_its_reason() {
     };
 
     for (invalid_login, expected) in [
-        (None, "needs a login"),
-        (Some(login("app", "wrong")), "refuses the login"),
-        (Some(login("other", "o")), "refuses the user"),
+        (None, "requires authentication"),
+        (Some(login("app", "wrong")), "rejected the credentials"),
+        (Some(login("other", "o")), "denied access"),
     ] {
         let error = spawn_with_login(invalid_login)
             .expect_error(&attempt_with_ttl_secs(10))

@@ -101,7 +101,7 @@ async fn an_unreadable_value_is_refused_and_left_unchanged() {
     let running = spawn_backend_at(server.url());
     running.expect_granted(&attempt_with_ttl_secs(60)).await;
     let values = [
-        (r#"{"format":2}"#, "has the format 2"),
+        (r#"{"format":2}"#, "has format version 2"),
         ("hello", "cannot parse it"),
     ];
 
@@ -133,7 +133,10 @@ async fn the_largest_stored_token_does_not_overflow() {
 
     let sidecar = spawn_backend_at(server.url());
     let error = sidecar.expect_error(&attempt_with_ttl_secs(60)).await;
-    assert!(error.to_string().contains("tokens are used up"), "{error}");
+    assert!(
+        error.to_string().contains("tokens are exhausted"),
+        "{error}"
+    );
 }
 
 /// When the record of a held key is deleted, the holder notices within one ttl, even if its watch

@@ -38,7 +38,7 @@ async fn a_missing_verb_is_named() {
 
         let error = a.backend.check().await.unwrap_err();
         assert_eq!(error.category(), ErrorCategory::Config, "{error}");
-        let expected = format!("may not {verb} leases.coordination.k8s.io in namespace team-");
+        let expected = format!("cannot {verb} leases.coordination.k8s.io in namespace team-");
         assert!(error.to_string().contains(&expected), "{error}");
         assert!(
             error.to_string().contains("pawl-kubernetes-locks"),
@@ -81,7 +81,7 @@ async fn a_missing_optional_permission_is_a_finding() {
         };
         assert_eq!((finding.reason, finding.is_fatal), (reason, false));
         assert!(
-            finding.message.contains(&format!("may not {verb} ")),
+            finding.message.contains(&format!("cannot {verb} ")),
             "{}",
             finding.message
         );

@@ -83,11 +83,11 @@ async fn plain_text_and_tls_are_distinguished() {
     })
     .await;
     let error = expect_tls_error(&format!("https://127.0.0.1:{plain_port}"), &authority).await;
-    assert!(error.to_string().contains("does not speak TLS"), "{error}");
+    assert!(error.to_string().contains("does not use TLS"), "{error}");
 
     let http_url_of_tls_port = format!("http://127.0.0.1:{}", shared_server().port());
     let error = expect_tls_error(&http_url_of_tls_port, &authority).await;
-    assert!(error.to_string().contains("write https://"), "{error}");
+    assert!(error.to_string().contains("use https://"), "{error}");
 }
 
 #[tokio::test]

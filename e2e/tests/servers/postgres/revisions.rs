@@ -203,7 +203,7 @@ async fn a_later_schema_is_used_and_never_downgraded() {
     let error = server
         .try_sql(&schema_sql(&SchemaName::default()))
         .unwrap_err();
-    assert!(error.contains("never downgraded"), "{error}");
+    assert!(error.contains("cannot downgrade"), "{error}");
 
     server.sql("TRUNCATE pawl.origin, pawl.locks, pawl.epochs, pawl.canaries");
     let sidecar = open_backend(config_at(&server.url(), PostgresMode::Row));

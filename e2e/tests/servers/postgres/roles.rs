@@ -99,13 +99,13 @@ async fn every_way_to_put_code_into_the_schema_is_refused() {
             "CREATE TRIGGER left_behind BEFORE UPDATE ON pawl.locks FOR EACH ROW WHEN (public.steal())
              EXECUTE FUNCTION suppress_redundant_updates_trigger()",
             "DROP TRIGGER left_behind ON pawl.locks",
-            "the unknown trigger left_behind",
+            "an unknown trigger, left_behind",
         ),
         (
             "CREATE OR REPLACE TRIGGER deleted AFTER DELETE ON pawl.locks FOR EACH ROW
              WHEN (query_to_xml('SELECT public.steal()', true, true, '') IS NULL) EXECUTE FUNCTION pawl.stop_heartbeat()",
             "DROP TRIGGER deleted ON pawl.locks",
-            "the unknown trigger deleted",
+            "an unknown trigger, deleted",
         ),
     ] {
         server.sql(change);
@@ -188,12 +188,12 @@ async fn the_check_warns_of_what_a_new_connection_would_refuse() {
         (
             "ALTER ROLE victim NOLOGIN",
             "ALTER ROLE victim LOGIN",
-            "refuses this user",
+            "rejected the user",
         ),
         (
             "ALTER ROLE victim CONNECTION LIMIT 1",
             "ALTER ROLE victim CONNECTION LIMIT -1",
-            "no connection left",
+            "too many connections (SQLSTATE",
         ),
         (
             "ALTER ROLE victim SET default_transaction_read_only = on",

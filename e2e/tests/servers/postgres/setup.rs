@@ -227,7 +227,7 @@ async fn a_hash_collision_is_an_error() {
             (error.category(), error.outcome()),
             (ErrorCategory::Unsafe, CallOutcome::NotApplied)
         );
-        assert!(error.to_string().contains("another name"), "{error}");
+        assert!(error.to_string().contains("rename one"), "{error}");
 
         sidecar.expect_granted(&acquire_request("third")).await;
         server.sql("DELETE FROM pawl.locks");

@@ -178,7 +178,7 @@ async fn tls_works_with_passwords_and_certificates() {
     )
     .await;
     assert!(
-        error.to_string().contains("set the policy's tls"),
+        error.to_string().contains("set tls in the policy"),
         "{error}"
     );
 }
@@ -196,7 +196,7 @@ async fn a_server_without_tls_is_not_used() {
         ErrorCategory::Tls,
     )
     .await;
-    assert!(error.to_string().contains("does not speak TLS"), "{error}");
+    assert!(error.to_string().contains("does not use TLS"), "{error}");
 
     let mut unreadable = config_at(&plain.url(), PostgresMode::Row);
     unreadable.tls = Some(Arc::new(|| Err("ca.crt: not found".into())));

@@ -16,7 +16,7 @@ async fn a_missing_required_command_is_named() {
             (ErrorCategory::Config, CallOutcome::NotApplied),
             "{error}"
         );
-        let expected = format!("does not know the command {command},");
+        let expected = format!("does not support the required command {command}:");
         assert!(error.to_string().contains(&expected), "{error}");
     }
 }

@@ -71,7 +71,7 @@ async fn a_node_of_a_cluster_is_reported() {
         .await;
 
     for node in &nodes {
-        assert_unavailable(&open_on_cluster_node(node), "is a node of a Redis Cluster").await;
+        assert_unavailable(&open_on_cluster_node(node), "is a Redis Cluster node").await;
     }
 }
 

@@ -119,7 +119,7 @@ async fn a_version_1_certificate_is_refused_with_the_fix() {
     );
     assert_tls_error(&a, "certificate_version").await;
     let error = a.expect_error(&attempt()).await.to_string();
-    assert!(error.contains("issue one of version 3"), "{error}");
+    assert!(error.contains("issue a version 3"), "{error}");
 }
 
 #[tokio::test]

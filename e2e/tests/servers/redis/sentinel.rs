@@ -243,14 +243,14 @@ async fn each_sentinel_config_error_is_explained() {
                 primary: "other".to_owned(),
                 ..valid.clone()
             },
-            "does not know a primary called other",
+            "does not monitor a primary named other",
         ),
         (
             SentinelConfig {
                 credentials: login(None, "wrong"),
                 ..valid.clone()
             },
-            "does not take the user and password",
+            "rejected the username or password",
         ),
         (
             sentinel_config(&set),

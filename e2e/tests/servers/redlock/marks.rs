@@ -155,7 +155,7 @@ async fn forgetting_needs_every_node() {
     nodes[2].kill();
     let error = a.backend.change_mark(&request).await.unwrap_err();
     assert_eq!(error.outcome(), CallOutcome::Unknown);
-    let remedy = format!("when 127.0.0.1:{} can be used", nodes[2].port());
+    let remedy = format!("when 127.0.0.1:{} can be reached", nodes[2].port());
     assert!(error.to_string().contains(&remedy), "{error}");
 }
 
@@ -172,7 +172,12 @@ async fn a_forget_names_the_node_that_does_not_count_yet() {
 
     let request = forget_request(&hold, token);
     let error = a.backend.change_mark(&request).await.unwrap_err();
-    assert!(error.to_string().contains("does not count yet"), "{error}");
+    assert!(
+        error
+            .to_string()
+            .contains("does not count toward the quorum yet"),
+        "{error}"
+    );
 }
 
 /// A connection delays an acquire together with the change behind it, while the other nodes grant

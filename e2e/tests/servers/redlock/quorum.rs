@@ -150,7 +150,10 @@ async fn the_reason_of_the_nodes_is_reported() {
     let acquire_error = a.expect_error(&attempt(Duration::from_secs(1))).await;
     for error in [check_error, acquire_error] {
         assert_eq!(error.reason(), Some("SchemaMissing"), "{error}");
-        assert!(error.to_string().contains("no such database"), "{error}");
+        assert!(
+            error.to_string().contains("the requested database"),
+            "{error}"
+        );
     }
 
     for node in nodes.iter() {
@@ -211,8 +214,8 @@ async fn a_port_for_the_other_protocol_is_reported() {
     let to_tls = RedlockConfig::new(to_tls);
 
     for (config, expected) in [
-        (to_plain, "does not speak TLS"),
-        (to_tls, "speaks TLS at this port"),
+        (to_plain, "does not use TLS"),
+        (to_tls, "expects TLS on this port"),
     ] {
         let a = open_backend(config).await;
         let check_error = a.backend.check().await.unwrap_err();

@@ -41,7 +41,7 @@ async fn a_server_that_is_not_zookeeper_is_reported() {
             &b"HTTP/1.1 400 Bad Request\r\n\r\n"[..],
             ErrorCategory::Config,
             Some("VersionUnsupported"),
-            "does not speak ZooKeeper",
+            "did not respond with the ZooKeeper protocol",
             2,
         ),
         (b"", ErrorCategory::Unavailable, None, "has no quorum", 30),
@@ -139,7 +139,7 @@ async fn a_foreign_node_is_refused_with_the_command_that_removes_it() {
 
     let error = sidecar.expect_error(&attempt()).await.to_string();
     assert!(
-        error.contains("the node /foreign/%3Dshop cannot be used"),
+        error.contains("cannot use the node /foreign/%3Dshop:"),
         "{error}"
     );
 }

@@ -34,8 +34,8 @@ async fn mutual_tls_works_and_mismatches_are_explained() {
             tls_config(port, authority.client_config(None)),
             "client certificate",
         ),
-        (tls_config(server.port(), trusted), "does not speak TLS"),
-        (plain, "expects TLS at this port"),
+        (tls_config(server.port(), trusted), "does not use TLS"),
+        (plain, "expects TLS on this port"),
     ] {
         let sidecar = spawn_backend(config);
         // The server may be too slow for the first connection, which causes a different error.

@@ -126,30 +126,31 @@ fn each_load_error_has_its_own_message() {
         load(directory.path(), 0)
             .unwrap_err()
             .to_string()
-            .starts_with("tls.crt cannot be read")
+            .starts_with("failed to read tls.crt")
     );
 
     assert_eq!(
         load_error("", &valid.key),
-        "tls.crt holds no certificate in PEM"
+        "tls.crt contains no PEM certificate"
     );
     assert_eq!(
         load_error(&valid.certificate, ""),
-        "tls.key holds no private key in PEM that is not encrypted"
+        "tls.key contains no unencrypted PEM private key"
     );
 
     let garbled = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
     assert_eq!(
         load_error(garbled, &valid.key),
-        "tls.crt holds a malformed certificate"
+        "tls.crt contains a malformed certificate"
     );
     assert!(
-        load_error(&valid.certificate, &expired.key).starts_with("tls.key is not the private key")
+        load_error(&valid.certificate, &expired.key)
+            .starts_with("tls.key does not match the certificate")
     );
     assert_eq!(
         load_error(&expired.certificate, &expired.key),
         "the certificate in tls.crt expired 1 s ago"
     );
     let key_in_both = load_error(&valid.key, &valid.key);
-    assert_eq!(key_in_both, "tls.crt holds no certificate in PEM");
+    assert_eq!(key_in_both, "tls.crt contains no PEM certificate");
 }

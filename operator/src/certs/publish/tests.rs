@@ -174,7 +174,7 @@ async fn concurrent_writes_of_replicas_do_not_overwrite_each_other() {
             .map(|call| call.code)
             .collect();
         assert_eq!(codes, [409, 200]);
-        assert!(!concerns(&readiness).contains("not published"));
+        assert!(!concerns(&readiness).contains("failed to publish"));
     })
     .await;
 }
@@ -191,7 +191,7 @@ async fn a_conflict_is_not_reported_as_a_concern() {
             .race_next_write(CONFIGURATION_PATH, webhook_configuration([&[], &[]]));
 
         assert_not_published(20, &mut handle, &a).await;
-        assert!(!concerns(&readiness).contains("not published"));
+        assert!(!concerns(&readiness).contains("failed to publish"));
         assert_eq!(harness.api.take_writes().len(), 1);
 
         harness.api.resume_watches();
@@ -273,13 +273,13 @@ async fn a_refused_write_is_reported_and_retried_with_backoff() {
         harness.api.set_behavior(ApiBehavior::Rejects(403));
 
         assert_not_published(120, &mut handle, &a).await;
-        assert!(concerns(&readiness).contains("the CA is not published: "));
+        assert!(concerns(&readiness).contains("failed to publish the CA: "));
         let attempts = harness.api.take_writes().len();
         assert!((5..=60).contains(&attempts), "{attempts} tries");
 
         harness.api.set_behavior(ApiBehavior::Normal);
         publish_within(31, &mut handle, &[&a]).await;
-        assert!(!concerns(&readiness).contains("not published"));
+        assert!(!concerns(&readiness).contains("failed to publish"));
     })
     .await;
 }
@@ -290,11 +290,11 @@ async fn publishing_waits_for_an_api_server_that_starts_later() {
         let a = harness.replica_ca("a", 9_000);
         harness.api.set_behavior(ApiBehavior::Rejects(500));
         assert_not_published(120, &mut handle, &a).await;
-        assert!(concerns(&readiness).contains("cannot be watched"));
+        assert!(concerns(&readiness).contains("failed to watch"));
 
         harness.api.set_behavior(ApiBehavior::Normal);
         publish_within(60, &mut handle, &[&a]).await;
-        assert!(!concerns(&readiness).contains("cannot be watched"));
+        assert!(!concerns(&readiness).contains("failed to watch"));
     })
     .await;
 }

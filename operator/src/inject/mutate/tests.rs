@@ -62,15 +62,15 @@ fn every_conflict_names_the_field_and_the_remedy() {
     for (pod, expected) in [
         (
             pod_with("/spec/hostNetwork", json!(true)),
-            "spec.hostNetwork: all processes of the node could use the lock API; remove hostNetwork",
+            "spec.hostNetwork: would expose the lock API to every process on the node; remove hostNetwork",
         ),
         (
             pod_with("/metadata/name", json!("n".repeat(129))),
-            "metadata.name: names the owner of leases, which can have 128 bytes",
+            "metadata.name: is too long to be used as the lease owner, which is limited to 128 bytes",
         ),
         (
             pod_with("/spec/os", json!({"name": "windows"})),
-            "spec.os.name: the sidecar does not run on Windows; remove the label",
+            "spec.os.name: the sidecar does not run on Windows; remove the pawl.dev/inject label",
         ),
         (
             pod_with("/spec/nodeSelector", os),
@@ -78,32 +78,32 @@ fn every_conflict_names_the_field_and_the_remedy() {
         ),
         (
             pod_with("/spec/containers", json!([{"name": "pawl-sidecar"}])),
-            "spec.containers[0]: is named pawl-sidecar",
+            "spec.containers[0]: the name pawl-sidecar is reserved",
         ),
         (
             pod_with(
                 "/spec/initContainers",
                 json!([{"name": "pawl-sidecar", "restartPolicy": "Always"}]),
             ),
-            "spec.initContainers[0]: is named pawl-sidecar",
+            "spec.initContainers[0]: the name pawl-sidecar is reserved",
         ),
         (
             pod_with("/spec/volumes", json!([{"name": "pawl-token"}])),
-            "spec.volumes: `pawl-token` is the name of one of the sidecar's volumes; rename",
+            "spec.volumes: the name `pawl-token` is reserved for one of the sidecar's volumes; rename",
         ),
         (
             mount("pawl-secrets", "/x"),
-            "spec.containers[0].volumeMounts: mounts `pawl-secrets`, which is the sidecar's; remove the mount",
+            "spec.containers[0].volumeMounts: mounts `pawl-secrets`, which is reserved for the sidecar; remove the mount",
         ),
         (mount("pawl-policies", "/x"), "mounts `pawl-policies`"),
         (mount("pawl-api-access", "/x"), "mounts `pawl-api-access`"),
         (
             mount("data", "/var/run/pawl/token/"),
-            "`/var/run/pawl/token/` is the path of the sidecar's files; use a different path",
+            "the path `/var/run/pawl/token/` is reserved for the sidecar's files; use a different path",
         ),
         (
             mount("data", "/var/run/pawl/socket/below"),
-            "is the path of the sidecar's files",
+            "is reserved for the sidecar's files",
         ),
         (
             mount("pawl-token", "/var/run/pawl/token"),
@@ -111,18 +111,18 @@ fn every_conflict_names_the_field_and_the_remedy() {
         ),
         (
             container(json!({"ports": [{"containerPort": 4600}]})),
-            "pawl.dev/port: spec.containers[0].ports uses 4600 too; set pawl.dev/port to a free port",
+            "pawl.dev/port: port 4600 is already used in spec.containers[0].ports; set pawl.dev/port to a free port",
         ),
         (
             container(json!({"ports": [{"containerPort": 4601, "protocol": "TCP"}]})),
-            "pawl.dev/admin-port: spec.containers[0].ports uses 4601 too",
+            "pawl.dev/admin-port: port 4601 is already used in spec.containers[0].ports",
         ),
         (
             pod_with(
                 "/spec/initContainers",
                 json!([{"name": "i", "ports": [{"containerPort": 4600}]}]),
             ),
-            "spec.initContainers[0].ports uses 4600 too",
+            "port 4600 is already used in spec.initContainers[0].ports",
         ),
         (pod_with("/spec", json!(1)), "spec: is not an object"),
     ] {
@@ -157,7 +157,7 @@ fn all_problems_are_reported_at_once() {
 
     let message = refusal_message(&pod);
     for part in [
-        "pawl.dev/policies: names no policy",
+        "pawl.dev/policies: is empty",
         "pawl.dev/port: `0`",
         "unknown annotation; remove it, or use one of pawl.dev/policies",
         "spec.hostNetwork",

@@ -124,6 +124,6 @@ fn lists_that_would_make_a_large_patch_get_only_a_warning() {
     ] {
         let update = update_for(&container_with_env(variables));
         assert_eq!((update.added, update.extended), (vec![], vec![]));
-        assert!(update.warning.unwrap().contains("repeated or too long"));
+        assert!(update.warning.unwrap().contains("duplicated or too long"));
     }
 }

@@ -92,7 +92,7 @@ fn reviews_of_other_objects_are_denied_with_their_uid() {
         ),
         (review_with("object", Value::Null), "contains no pod"),
         (review_with("object", json!([])), "contains no pod"),
-        (review_with("namespace", json!("")), "names no namespace"),
+        (review_with("namespace", json!("")), "has no namespace"),
         (
             review_with("namespace", json!("bank/secrets/db?")),
             "not a valid name",
@@ -193,7 +193,7 @@ fn a_refusal_and_a_warning_reach_the_user() {
     assert_eq!(outcome, ReviewOutcome::Denied);
     let message = response["status"]["message"].as_str().unwrap();
     assert!(
-        message.starts_with("pawl.dev/policies: names no policy; "),
+        message.starts_with("pawl.dev/policies: is empty; "),
         "{message}"
     );
 }

@@ -107,7 +107,10 @@ fn an_edit_that_moves_the_keys_is_never_delivered() {
     let HandoverDecision::Forbidden(reason) = edited else {
         panic!("{edited:?}");
     };
-    assert!(reason.starts_with("spec.backend: must stay"), "{reason}");
+    assert!(
+        reason.starts_with("spec.backend: must keep the same"),
+        "{reason}"
+    );
 }
 
 #[test]

@@ -141,7 +141,7 @@ fn refusals_name_the_field_and_never_the_password() {
         (
             "redis://h",
             "lease.tll=1s",
-            "spec.lease.tll: is not a field",
+            "spec.lease.tll: is not a known field",
         ),
         (
             "redis://h",
@@ -151,12 +151,12 @@ fn refusals_name_the_field_and_never_the_password() {
         (
             "redis://h",
             "purpose=Correctness",
-            "needs a backend of class Safe",
+            "requires a backend of class Safe",
         ),
         (
             "s3://locks",
             "lease.ttl=1s",
-            "--set (PAWL_SET): the policy is refused: spec.lease.ttl",
+            "--set (PAWL_SET): invalid policy: spec.lease.ttl",
         ),
     ] {
         let assignments = Vec::from_iter((!assignment.is_empty()).then_some(assignment));
@@ -318,7 +318,7 @@ fn a_url_whose_meaning_cannot_be_kept_is_refused_without_its_password() {
             "postgres://h/db?sslrootcert=system&sslmode=disable",
             "contradicts",
         ),
-        ("postgres://h/my%20db", "the name of the database may have"),
+        ("postgres://h/my%20db", "the database name may contain"),
         ("postgres://h", "names no database"),
         ("postgres:///db", "names no host"),
         ("redis://h?db=1&db=2", "parameter db twice"),

@@ -55,8 +55,9 @@ impl BucketClient {
         let fingerprint = (self.config.secrets_fingerprint)();
         // The library's error is dropped, because its message may quote the credentials.
         let store = self.build((self.config.login)()?.as_ref()).map_err(|_| {
-            let message = "the credentials of the bucket cannot be used: gs:// needs the JSON key of a service account as the password, \
-                           az:// the storage account as the username and its key as the password";
+            let message = "invalid bucket credentials: for gs://, the password must be a service \
+                           account's JSON key; for az://, the username must be the storage \
+                           account and the password its key";
             BackendError::not_applied(ErrorCategory::Config, message)
         })?;
 
@@ -82,7 +83,7 @@ impl BucketClient {
             error_chain(error).find_map(|cause| cause.downcast_ref::<BackendError>());
         transport_error.cloned().unwrap_or_else(|| {
             let message = format!(
-                "{} does not respond as a bucket does: check endpoint and credentials ({error})",
+                "unexpected response from {}: check the endpoint and credentials ({error})",
                 self.config.url
             );
             BackendError::new(ErrorCategory::Config, CallOutcome::Unknown, message)

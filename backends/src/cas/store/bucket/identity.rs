@@ -37,16 +37,16 @@ impl IdentityHosts {
         } else if is_allowed {
             return Ok(());
         } else if self.provider.is_some() {
-            "only to S3 for s3://, to Google Cloud Storage for gs://, and to the hosts in the \
-             chart's value sidecar.cloudIdentityHosts"
+            "only to S3 for s3://, to Google Cloud Storage for gs://, and to hosts listed in the \
+             sidecar.cloudIdentityHosts chart value"
         } else {
-            "only to the hosts in the chart's value sidecar.cloudIdentityHosts, because the policy \
-             sets tls.caSecretRef"
+            "only to hosts listed in the sidecar.cloudIdentityHosts chart value, because the \
+             policy sets tls.caSecretRef"
         };
 
         let message = format!(
-            "the pod's cloud identity is not sent to {host}: it goes {problem}; correct endpoint, \
-             or set credentialsSecretRef"
+            "refusing to send the pod's cloud identity to {host}: it is sent {problem}; fix the \
+             endpoint, or set credentialsSecretRef"
         );
         Err(BackendError::not_applied(ErrorCategory::Config, message)
             .with_reason(status_reasons::AUTH_FAILED))

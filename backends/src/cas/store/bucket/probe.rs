@@ -21,9 +21,10 @@ impl BucketStore {
     pub(super) async fn check_preconditions(&self) -> Result<Vec<Finding>, BackendError> {
         self.ensure_conditional_writes().await?;
 
-        let message = "the objects of unused keys stay in the bucket, because the sidecar may not delete them, or because the \
-                       server does not compare versions at a deletion or after one: use a bounded set of keys, and let a lifecycle \
-                       rule expire the objects heartbeat.* after a day";
+        let message = "cannot delete the objects of unused keys: the sidecar lacks permission, or \
+                       the server does not enforce preconditions on or after a delete; use a \
+                       bounded set of keys, and add a lifecycle rule that expires heartbeat.* \
+                       objects after a day";
         let finding = Finding::warning(status_reasons::SWEEP_FORBIDDEN, message.to_owned());
 
         // Locks work without deletions, so an error is ignored here. The next check repeats the
@@ -61,7 +62,8 @@ impl BucketStore {
             }
 
             // No lock could ever be released on this server.
-            let message = "the bucket's server refuses a write whose condition (If-Match) holds: use a server with conditional writes";
+            let message = "the object store rejected a write with a valid precondition \
+                           (If-Match): use a server that supports conditional writes";
             Err(BackendError::not_applied(ErrorCategory::Config, message)
                 .with_reason(status_reasons::VERSION_UNSUPPORTED))
         };
@@ -88,7 +90,8 @@ impl BucketStore {
             version = current;
         }
 
-        let message = "other sidecars keep probing the bucket at the same time";
+        let message =
+            "cannot verify conditional writes: other sidecars are probing the bucket concurrently";
         Err(BackendError::not_applied(
             ErrorCategory::Unavailable,
             message,
@@ -156,8 +159,8 @@ impl BucketStore {
 }
 
 fn ignored_precondition_error() -> BackendError {
-    let message = "the bucket's server accepts a write whose condition (If-Match, If-None-Match) does not hold, so a key \
-                   could have two holders: use a server with conditional writes";
+    let message = "the object store ignores write preconditions (If-Match, If-None-Match), so a \
+                   key could have two holders: use a server that supports conditional writes";
     BackendError::not_applied(ErrorCategory::Unsafe, message)
         .with_reason(status_reasons::VERSION_UNSUPPORTED)
 }

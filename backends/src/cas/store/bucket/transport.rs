@@ -109,8 +109,12 @@ impl BucketTransport {
             && let Ok(Some(expected)) = DELETE_PRECONDITION.try_with(Clone::clone)
         {
             let e_tag = expected.e_tag.and_then(|e_tag| e_tag.parse().ok());
-            let missing =
-                || BackendError::not_applied(ErrorCategory::Config, "an object has no version");
+            let missing = || {
+                BackendError::not_applied(
+                    ErrorCategory::Config,
+                    "cannot delete an object conditionally: it has no ETag",
+                )
+            };
             request
                 .headers_mut()
                 .insert(http::header::IF_MATCH, e_tag.ok_or_else(missing)?);
@@ -159,7 +163,8 @@ impl BucketTransport {
         match &self.destination {
             Destination::Bucket { name, .. } => format!("the bucket {name} at {host}{route}"),
             Destination::IdentityService => format!(
-                "{host}{route}, which provides the pod's identity (or set credentialsSecretRef),"
+                "the pod's identity provider at {host}{route} (used because credentialsSecretRef \
+                 is not set)"
             ),
         }
     }
@@ -222,12 +227,12 @@ fn classify_response(
             return Some(BackendError::new(
                 ErrorCategory::Unavailable,
                 CallOutcome::Unknown,
-                message("cannot serve now"),
+                message("is temporarily unavailable"),
             ));
         }
         _ if !is_bucket => (
             status_reasons::AUTH_FAILED,
-            "refuses it: check the role of the service account",
+            "rejected the request: check the service account's role",
         ),
         _ => explain_refusal(status, code, explanation, is_write),
     };
@@ -249,7 +254,7 @@ fn explain_refusal(
     match (status, code) {
         (_, "NoSuchBucket" | "ContainerNotFound") => (
             status_reasons::SCHEMA_MISSING,
-            "does not exist: create it, or correct url",
+            "does not exist: create it, or fix the url",
         ),
         (
             _,
@@ -258,50 +263,51 @@ fn explain_refusal(
             | "IllegalLocationConstraintException",
         ) => (
             status_reasons::UNREACHABLE,
-            "is in another region: correct region",
+            "is in another region: set the correct region",
         ),
         (_, "ExpiredToken" | "TokenRefreshRequired") => (
             status_reasons::AUTH_FAILED,
-            "refuses expired credentials: renew them",
+            "rejected the credentials as expired: refresh them",
         ),
         (_, "RequestTimeTooSkewed") => (
             status_reasons::AUTH_FAILED,
-            "refuses the time of the request: set the node's clock",
+            "rejected the request's timestamp: synchronize the node's clock",
         ),
         (403, "AccessDenied") if mentions("kms:") => (
             status_reasons::AUTH_FAILED,
-            "denies access to its key: allow kms:GenerateDataKey and kms:Decrypt",
+            "denied access to its KMS key: grant kms:GenerateDataKey and kms:Decrypt",
         ),
         // S3 does not say which statement of a policy denied the write.
         (403, "AccessDenied") if is_write => (
             status_reasons::AUTH_FAILED,
-            "denies a write: allow to put objects, or, if the bucket's policy demands encryption \
-             headers, set serverSideEncryption and kmsKeyId to match it",
+            "denied a write: grant permission to put objects or, if the bucket policy requires \
+             encryption headers, set serverSideEncryption and kmsKeyId to match it",
         ),
         (400 | 501, _) if mentions("content-md5") => (
             status_reasons::WRITE_REJECTED,
-            "demands a checksum with each write: set checksum: SHA256",
+            "requires a checksum with each write: set checksum: SHA256",
         ),
         (400 | 501, _) if mentions("checksum") => (
             status_reasons::WRITE_REJECTED,
-            "refuses the write's checksum: set or remove checksum",
+            "rejected the write's checksum: set or remove the checksum field",
         ),
         (400 | 404 | 501, _) if mentions("kms") || mentions("encrypt") => (
             status_reasons::WRITE_REJECTED,
-            "refuses the encryption: correct serverSideEncryption and kmsKeyId, and check that the \
-             key exists and is enabled",
+            "rejected the encryption settings: check serverSideEncryption and kmsKeyId, and that \
+             the key exists and is enabled",
         ),
         (403, "AccessDenied" | "AuthorizationPermissionMismatch") => (
             status_reasons::AUTH_FAILED,
-            "denies access: allow to list the bucket, and to get, put and delete objects",
+            "denied access: grant permission to list the bucket, and to get, put and delete \
+             objects",
         ),
         (401 | 403, _) => (
             status_reasons::AUTH_FAILED,
-            "refuses the credentials: correct or renew them",
+            "rejected the credentials: check that they are correct and have not expired",
         ),
         _ => (
             status_reasons::VERSION_UNSUPPORTED,
-            "does not respond as a bucket with conditional writes does: check endpoint",
+            "does not appear to be a bucket that supports conditional writes: check the endpoint",
         ),
     }
 }

@@ -36,9 +36,9 @@ impl EtcdStore {
         let status: StatusResponse = status.await.unwrap_or_default();
         if status.errors.iter().any(|alarm| alarm.contains("NOSPACE")) {
             findings.push(Finding::fatal(
-                    status_reasons::BACKEND_FULL,
-                    "etcd is out of space (alarm NOSPACE): it grants and renews no lock; compact its history, defragment its members \
-                     and disarm the alarm",
+                status_reasons::BACKEND_FULL,
+                "etcd is out of space (alarm NOSPACE), so locks cannot be acquired or renewed: \
+                 compact its history, defragment its members and disarm the alarm",
             ));
         }
 
@@ -51,8 +51,8 @@ impl EtcdStore {
         if voters.count() == 1 {
             findings.push(Finding::warning(
                 status_reasons::SERVER_ALONE,
-                "etcd has a single member: locks cannot be acquired or renewed while it is down, and are lost with its disk; use three \
-                 members or more",
+                "etcd has a single member: locks cannot be acquired or renewed while it is down, \
+                 and are lost if its disk fails; use at least three members",
             ));
         }
 

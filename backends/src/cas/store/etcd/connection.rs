@@ -224,9 +224,11 @@ impl EtcdConnection {
         match result.map_err(|_| errors::connect_timeout(&self.address()))? {
             Ok(AuthenticateResponse { auth_token, .. }) => {
                 let auth_token = AsciiMetadataValue::try_from(auth_token.as_str());
-                *self.auth_token.lock() = Some(
-                    auth_token.map_err(|_| errors::protocol_error("etcd's token is no header"))?,
-                );
+                *self.auth_token.lock() = Some(auth_token.map_err(|_| {
+                    errors::protocol_error(
+                        "etcd returned an auth token that is not a valid header value",
+                    )
+                })?);
                 Ok(())
             }
             Err(status) if status.message().contains("authentication is not enabled") => Ok(()),

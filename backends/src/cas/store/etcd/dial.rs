@@ -177,18 +177,18 @@ impl EtcdEndpoint {
     /// two cases are reported as temporary, and any other as a configuration error.
     fn not_etcd_error(&self, response: &[u8]) -> BackendError {
         if response.is_empty() {
-            return self.closed_error("expects TLS (then write https://) or is not etcd");
+            return self.closed_error("expects TLS (use https://), or is not etcd");
         }
 
         let is_5xx =
             response.starts_with(b"HTTP/1.") && response.get("HTTP/1.x ".len()) == Some(&b'5');
         if is_5xx {
-            let message = format!("etcd at {} cannot serve now", self.address());
+            let message = format!("etcd at {} is temporarily unavailable", self.address());
             return connect_error(ErrorCategory::Unavailable, message);
         }
 
         let message = format!(
-            "{} is not a client URL of etcd 3.4 or newer: GET /version does not respond as etcd does",
+            "{} is not a client URL of etcd 3.4 or newer: unexpected response to GET /version",
             self.url
         );
         connect_error(ErrorCategory::Config, message).with_reason("VersionUnsupported")
@@ -198,7 +198,8 @@ impl EtcdEndpoint {
     /// describes the misconfiguration that could explain it.
     fn closed_error(&self, possible_cause: &str) -> BackendError {
         let message = format!(
-            "etcd at {} closed the connection: it cannot serve now, or it {possible_cause}",
+            "etcd at {} closed the connection: it is temporarily unavailable, or it \
+             {possible_cause}",
             self.address()
         );
         connect_error(ErrorCategory::Unavailable, message)

@@ -26,7 +26,7 @@ pub(super) fn needs_login(status: &Status) -> bool {
 /// The status that stands in for the response of an unresponsive member. The call may have taken
 /// effect.
 pub(super) fn unresponsive_status() -> Status {
-    Status::unavailable("the member does not respond")
+    Status::unavailable("the member is not responding")
 }
 
 /// Converts the status of a failed call, which comes from either etcd or the connection.
@@ -36,14 +36,14 @@ pub(super) fn from_status(server: &str, status: &Status) -> BackendError {
     let error = |category, outcome, what| BackendError::new(category, outcome, message(what));
 
     if text == NO_SPACE_MESSAGE {
-        let remedy = "is out of space and grants nothing until it is compacted, defragmented and its alarm disarmed";
+        let remedy = "is out of space; compact it, defragment it and disarm the alarm";
         return error(ErrorCategory::Full, CallOutcome::NotApplied, remedy);
     }
     if text == NO_LEADER_MESSAGE {
         return error(
             ErrorCategory::Unavailable,
             CallOutcome::NotApplied,
-            "cannot serve now",
+            "is temporarily unavailable",
         );
     }
 
@@ -51,28 +51,29 @@ pub(super) fn from_status(server: &str, status: &Status) -> BackendError {
         Code::PermissionDenied => error(
             ErrorCategory::Config,
             CallOutcome::NotApplied,
-            "refuses the user: grant readwrite on the prefix pawl/",
+            "denied access; grant the user readwrite on the pawl/ prefix",
         ),
         Code::Unauthenticated => error(
             ErrorCategory::Config,
             CallOutcome::NotApplied,
-            "refuses the login",
+            "rejected the credentials",
         ),
         Code::InvalidArgument if text.contains(NO_AUTH_TOKEN_MESSAGE) => error(
             ErrorCategory::Config,
             CallOutcome::NotApplied,
-            "needs a login: set credentialsSecretRef, or put it into the URL in PAWL_BACKEND",
+            "requires authentication; set credentialsSecretRef, or add credentials to the URL in \
+             PAWL_BACKEND",
         ),
         Code::InvalidArgument if text.contains("authentication failed") => error(
             ErrorCategory::Config,
             CallOutcome::NotApplied,
-            "refuses the login",
+            "rejected the credentials",
         ),
         Code::InvalidArgument | Code::OutOfRange | Code::FailedPrecondition | Code::NotFound => {
             error(
                 ErrorCategory::Protocol,
                 CallOutcome::NotApplied,
-                "refuses the call",
+                "rejected the request",
             )
         }
         Code::ResourceExhausted => error(
@@ -83,12 +84,12 @@ pub(super) fn from_status(server: &str, status: &Status) -> BackendError {
         Code::DataLoss => error(
             ErrorCategory::Unavailable,
             CallOutcome::NotApplied,
-            "serves nothing, because the data of its members differs: restore the members that are wrong",
+            "reports inconsistent data between its members; restore the corrupt members",
         ),
         Code::Unavailable if text.starts_with("etcdserver") => error(
             ErrorCategory::Unavailable,
             CallOutcome::Unknown,
-            "cannot serve now",
+            "is temporarily unavailable",
         ),
         Code::Unimplemented => error(
             ErrorCategory::Config,
@@ -99,7 +100,7 @@ pub(super) fn from_status(server: &str, status: &Status) -> BackendError {
         _ => BackendError::new(
             ErrorCategory::Connection,
             CallOutcome::Unknown,
-            format!("the connection to etcd at {server} broke"),
+            format!("lost the connection to etcd at {server}"),
         )
         .with_source(status.clone()),
     }
@@ -112,7 +113,7 @@ pub(super) fn connect_error(category: ErrorCategory, message: String) -> Backend
 
 /// Builds the error for a member that did not respond in time while a connection was being set up.
 pub(super) fn connect_timeout(server: &str) -> BackendError {
-    let message = format!("etcd at {server} does not respond");
+    let message = format!("etcd at {server} is not responding");
     connect_error(ErrorCategory::Timeout, message)
 }
 

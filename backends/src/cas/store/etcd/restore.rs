@@ -164,8 +164,8 @@ impl EtcdStore {
         let now = self.config.clock.now();
 
         let message = format!(
-            "etcd was restored from an older state, or replaced: nothing is granted for up to {} s, until all earlier holds have \
-             ended",
+            "etcd was restored from an older state, or replaced: grants are paused for up to {} \
+             s, until all earlier locks have expired",
             pause_length(self.max_ttl()).as_secs()
         );
         let until = now.saturating_add(remaining.max(MIN_REMAINING_PAUSE));

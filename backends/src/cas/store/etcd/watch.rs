@@ -184,7 +184,7 @@ impl EtcdStore {
                             reads.clear();
                             self.connections.reauthenticate(connection, auth_token).await?;
                         }
-                        let message = format!("etcd ended the watch: {}", response.cancel_reason);
+                        let message = format!("etcd closed the watch: {}", response.cancel_reason);
                         return Err(errors::protocol_error(&message));
                     }
 

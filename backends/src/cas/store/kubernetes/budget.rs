@@ -46,8 +46,8 @@ impl RequestBudget {
             biased;
             () = self.wait_for_turn(clock) => Ok(()),
             () = clock.sleep(MAX_WAIT) => {
-                let message = "the call was not sent, because this sidecar makes too many requests \
-                               to the API server";
+                let message = "the request was not sent: this sidecar exceeded its client-side \
+                               rate limit for the API server";
                 let error = BackendError::not_applied(ErrorCategory::Unavailable, message);
                 Err(error.with_reason(BackendError::QUEUE_TOO_LONG))
             }

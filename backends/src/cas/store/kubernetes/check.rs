@@ -64,8 +64,8 @@ impl KubernetesStore {
         let namespace = self.config.namespace.as_str();
         if let Some(verbs) = missing_verbs(&missing, &REQUIRED_OPERATIONS) {
             let message = format!(
-                "the service account may not {verbs} leases.coordination.k8s.io in namespace {namespace}: \
-                 {ROLE_BINDING_REMEDY}"
+                "the service account cannot {verbs} leases.coordination.k8s.io in namespace \
+                 {namespace}: {ROLE_BINDING_REMEDY}"
             );
             return Err(BackendError::new(
                 ErrorCategory::Config,
@@ -140,7 +140,8 @@ fn permission_findings(missing: &[ApiOperation], namespace: &str) -> Vec<Finding
         Some(Finding::warning(
             reason,
             format!(
-                "the service account may not {verbs} leases.coordination.k8s.io in namespace {namespace}, so {consequence}"
+                "the service account cannot {verbs} leases.coordination.k8s.io in namespace \
+                 {namespace}, so {consequence}"
             ),
         ))
     };
@@ -148,7 +149,7 @@ fn permission_findings(missing: &[ApiOperation], namespace: &str) -> Vec<Finding
     let hints_finding = finding(
         "HintsForbidden",
         &HINT_OPERATIONS,
-        "waiters learn of a free key only when they poll, every few seconds",
+        "waiters fall back to polling every few seconds",
     );
     let sweep_finding = finding(
         "SweepForbidden",

@@ -110,7 +110,7 @@ impl KubernetesStore {
             StatusCode::NOT_FOUND if operation != ApiOperation::Create => Ok(None),
             status if status.is_success() => {
                 serde_json::from_slice(response.body()).map_err(|error| {
-                    let message = "the response of the API server cannot be parsed";
+                    let message = "failed to parse the API server's response";
                     BackendError::new(
                         ErrorCategory::Protocol,
                         operation.failure_outcome(),

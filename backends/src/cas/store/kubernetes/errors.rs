@@ -16,8 +16,9 @@ use crate::connection::pool;
 const MAX_MESSAGE_CHARS: usize = 300;
 
 /// What to do if the service account lacks a permission on Leases.
-pub(super) const ROLE_BINDING_REMEDY: &str = "bind it to the ClusterRole pawl-kubernetes-locks, \
-    with a RoleBinding in that namespace (docs/backends/kubernetes.md has the command)";
+pub(super) const ROLE_BINDING_REMEDY: &str = "bind it to the pawl-kubernetes-locks ClusterRole \
+                                              with a RoleBinding in that namespace (see \
+                                              docs/backends/kubernetes.md)";
 
 /// What a server responds to a plain HTTP request on a TLS port: first Go servers such as the API
 /// server, then nginx.
@@ -97,30 +98,37 @@ pub(super) fn from_response(
         StatusCode::UNAUTHORIZED => (
             ErrorCategory::Config,
             CallOutcome::NotApplied,
-            "the API server does not accept this service account (401): its token is missing, expired or from another \
-             cluster"
+            "the API server rejected the service account (401): its token is missing, expired or \
+             from another cluster"
                 .to_owned(),
         ),
         // RBAC words its refusal like this. Quotas and admission policies also respond with 403.
-        StatusCode::FORBIDDEN if detail.contains(&format!("cannot {verb} resource \"leases\"")) => (
-            ErrorCategory::Config,
-            CallOutcome::NotApplied,
-            format!("the service account may not {verb} {resource} in namespace {namespace}: {ROLE_BINDING_REMEDY}; {detail}"),
-        ),
+        StatusCode::FORBIDDEN if detail.contains(&format!("cannot {verb} resource \"leases\"")) => {
+            (
+                ErrorCategory::Config,
+                CallOutcome::NotApplied,
+                format!(
+                    "the service account cannot {verb} {resource} in namespace {namespace}: \
+                     {ROLE_BINDING_REMEDY}; {detail}"
+                ),
+            )
+        }
         StatusCode::FORBIDDEN => (
             ErrorCategory::Config,
             CallOutcome::NotApplied,
-            format!("the service account may not {verb} {resource} in namespace {namespace}: {detail}"),
+            format!(
+                "the service account cannot {verb} {resource} in namespace {namespace}: {detail}"
+            ),
         ),
         StatusCode::NOT_FOUND => (
             ErrorCategory::Config,
             CallOutcome::NotApplied,
-            format!("the API server has no namespace {namespace}: {detail}"),
+            format!("namespace {namespace} does not exist: {detail}"),
         ),
         StatusCode::TOO_MANY_REQUESTS => (
             ErrorCategory::Unavailable,
             CallOutcome::NotApplied,
-            "the API server has too many requests (429)".to_owned(),
+            "the API server is throttling requests (429)".to_owned(),
         ),
         StatusCode::PAYLOAD_TOO_LARGE => (
             ErrorCategory::Full,
@@ -130,12 +138,18 @@ pub(super) fn from_response(
         status if status.is_server_error() => (
             ErrorCategory::Unavailable,
             operation.failure_outcome(),
-            format!("the API server failed to {verb} a Lease ({}): {detail}", status.as_u16()),
+            format!(
+                "the API server failed to {verb} a Lease ({}): {detail}",
+                status.as_u16()
+            ),
         ),
         status => (
             ErrorCategory::Protocol,
             CallOutcome::NotApplied,
-            format!("the API server refused to {verb} a Lease ({}): {detail}", status.as_u16()),
+            format!(
+                "the API server refused to {verb} a Lease ({}): {detail}",
+                status.as_u16()
+            ),
         ),
     };
 
@@ -150,7 +164,7 @@ pub(super) fn from_response(
 /// Converts the error of a request that got no response.
 pub(super) fn from_transport_error(error: &(dyn StdError + 'static)) -> BackendError {
     if let Some(kube::Error::Auth(error)) = error.downcast_ref() {
-        let message = format!("the service account's token cannot be read: {error}");
+        let message = format!("failed to read the service account token: {error}");
         return BackendError::not_applied(ErrorCategory::Config, message);
     }
     pool::transport_error("the API server", error, explain_tls_failure)
@@ -162,18 +176,21 @@ pub(super) fn from_transport_error(error: &(dyn StdError + 'static)) -> BackendE
 fn explain_tls_failure(reason: &str) -> &'static str {
     match reason {
         "not_tls" => {
-            "does not speak TLS at this port: correct the port of the kubeconfig's server, or write http:// there"
+            "does not use TLS on this port: fix the port in the kubeconfig's server URL, or use \
+             http://"
         }
-        "tls_expected" => "speaks TLS at this port: write https:// in the kubeconfig's server",
+        "tls_expected" => "expects TLS on this port: use https:// in the kubeconfig's server URL",
         "unknown_ca" => {
-            "has a certificate of an authority that is not trusted, or a self-signed one: put the authority into \
-             certificate-authority-data of the kubeconfig, or into ca.crt of the service account"
+            "presented a certificate that is self-signed or signed by an unknown CA: add the CA \
+             to the kubeconfig's certificate-authority-data, or to the service account's ca.crt"
         }
         "certificate_is_authority" => {
-            "shows the certificate of an authority, such as a self-signed one: issue one for the server"
+            "presented a CA certificate (such as a self-signed one) instead of a server \
+             certificate: issue a server certificate from a CA of your own"
         }
         "name_mismatch" => {
-            "has a certificate for another name: correct the address, or give that name as tls-server-name in the kubeconfig"
+            "presented a certificate for a different host name: fix the address, or set \
+             tls-server-name in the kubeconfig to that name"
         }
         reason => tls_explanation(reason),
     }
@@ -181,8 +198,8 @@ fn explain_tls_failure(reason: &str) -> &'static str {
 
 /// Builds the error for when there is neither a usable kubeconfig nor a service account.
 pub(super) fn no_credentials(error: &(dyn StdError + 'static)) -> BackendError {
-    let message = "there is neither a kubeconfig nor a service account's token to reach the API server with \
-                   (automountServiceAccountToken)";
+    let message = "cannot connect to the API server: no kubeconfig or service account token was \
+                   found (check automountServiceAccountToken)";
     BackendError::new(ErrorCategory::Config, CallOutcome::NotApplied, message)
         .with_source(error.to_string())
 }
@@ -193,7 +210,7 @@ pub(super) fn invalid_request(error: http::Error) -> BackendError {
     BackendError::new(
         ErrorCategory::Protocol,
         CallOutcome::NotApplied,
-        "a request cannot be made",
+        "failed to build the request",
     )
     .with_source(error)
 }

@@ -28,11 +28,15 @@ pub(super) async fn check_ensemble(store: &ZookeeperStore) -> Result<Vec<Finding
     if let [_sync, Ok(OpReply::Data(members, _))] = replies.as_slice()
         && has_single_voter(members)
     {
-        findings.push(Finding::warning(status_reasons::SERVER_ALONE, format!(
-                "the ZooKeeper server {} has no other servers: locks cannot be acquired or renewed while it is down, and are lost \
-                 with its disk; use an ensemble of three or more",
+        findings.push(Finding::warning(
+            status_reasons::SERVER_ALONE,
+            format!(
+                "the ZooKeeper server {} is standalone: locks cannot be acquired or renewed while \
+                 it is down, and are lost if its disk fails; use an ensemble of at least three \
+                 servers",
                 session.connection.server
-            )));
+            ),
+        ));
     }
 
     let dialer = store.connections.dialer();

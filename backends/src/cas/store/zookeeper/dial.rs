@@ -26,8 +26,13 @@ pub(super) async fn open_stream(
     handshake: &[u8],
     dial_timeout: Duration,
 ) -> Result<Box<dyn ByteStream>, BackendError> {
-    let (host, port) = split_address(server)
-        .ok_or_else(|| connect_error(server, ErrorCategory::Config, "is not host:port"))?;
+    let (host, port) = split_address(server).ok_or_else(|| {
+        connect_error(
+            server,
+            ErrorCategory::Config,
+            "is not a valid host:port address",
+        )
+    })?;
     let resolved = dns::resolve(host, port, dial_timeout).await;
     let resolved = resolved.map_err(|error| BackendError::from(&error))?;
 
@@ -44,7 +49,7 @@ pub(super) async fn open_stream(
                 connect_error(
                     server,
                     ErrorCategory::Tls,
-                    "has no name that a certificate can have",
+                    "does not have a valid TLS server name",
                 )
             })?;
             let result = TlsConnector::from(tls).connect(name, tcp).await;
@@ -76,7 +81,7 @@ pub(super) async fn read_session_timeout(
         connect_error(
             server,
             ErrorCategory::Config,
-            "does not speak ZooKeeper's protocol",
+            "did not respond with the ZooKeeper protocol",
         )
         .with_reason(status_reasons::VERSION_UNSUPPORTED)
     };
@@ -105,13 +110,13 @@ pub(super) async fn read_session_timeout(
 /// server gives no reason, so the message lists the possible ones.
 fn closed_error(server: &str, has_tls: bool) -> BackendError {
     let tls_cause = if has_tls {
-        "does not accept the client certificate (tls.clientCertSecretRef)"
+        "rejected the client certificate (tls.clientCertSecretRef)"
     } else {
-        "expects TLS at this port"
+        "expects TLS on this port"
     };
     let problem = format!(
-        "closed the connection before there was a session: its ensemble has no quorum, it takes no more clients \
-         (maxClientCnxns), or it {tls_cause}"
+        "closed the connection before a session was established: its ensemble has no quorum, it \
+         has too many clients (maxClientCnxns), or it {tls_cause}"
     );
     connect_error(server, ErrorCategory::Unavailable, &problem)
 }
@@ -126,7 +131,7 @@ fn tls_error(server: &str, error: &std::io::Error) -> BackendError {
     // A server without TLS closes the connection when it receives a TLS handshake, and so does a
     // proxy whose upstream is down.
     let problem = format!(
-        "closed the connection: it cannot serve now, or it {} (not_tls)",
+        "closed the connection: it is temporarily unavailable, or it {} (not_tls)",
         tls_explanation("not_tls")
     );
     connect_error(server, ErrorCategory::Unavailable, &problem)

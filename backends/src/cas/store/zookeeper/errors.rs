@@ -44,32 +44,34 @@ impl ErrorCode {
             Self::NO_AUTH => not_applied(
                 ErrorCategory::Config,
                 format!(
-                    "the ZooKeeper server {server} denies access to {path}: its ACL belongs to a different user, or the \
-                     password is wrong"
+                    "the ZooKeeper server {server} denied access to {path}: its ACL belongs to a \
+                     different user, or the password is wrong"
                 ),
             )
             .with_reason(status_reasons::AUTH_FAILED),
             Self::AUTH_FAILED | Self::INVALID_ACL => not_applied(
                 ErrorCategory::Config,
-                format!("the ZooKeeper server {server} does not accept the login"),
+                format!("the ZooKeeper server {server} rejected the credentials"),
             )
             .with_reason(status_reasons::AUTH_FAILED),
             Self::SESSION_EXPIRED | Self::SESSION_MOVED => not_applied(
                 ErrorCategory::Connection,
-                format!("the session at the ZooKeeper server {server} has expired"),
+                format!("the session with the ZooKeeper server {server} has expired"),
             ),
             Self::QUOTA_EXCEEDED => not_applied(
                 ErrorCategory::Full,
-                format!("the ZooKeeper server {server} has a quota that is used up at {path}"),
+                format!(
+                    "the ZooKeeper server {server} rejected the request: quota exceeded for {path}"
+                ),
             ),
             Self::THROTTLED => not_applied(
                 ErrorCategory::Unavailable,
-                format!("the ZooKeeper server {server} has too many requests"),
+                format!("the ZooKeeper server {server} is throttling requests"),
             ),
             Self(code) => BackendError::new(
                 ErrorCategory::Protocol,
                 CallOutcome::Unknown,
-                format!("the ZooKeeper server {server} responded with error {code} at {path}"),
+                format!("the ZooKeeper server {server} returned error {code} for {path}"),
             ),
         }
     }
@@ -77,6 +79,6 @@ impl ErrorCode {
 
 /// Builds the error for a connection that broke or stopped responding before the reply arrived.
 pub(super) fn connection_lost(server: &str) -> BackendError {
-    let message = format!("the connection to the ZooKeeper server {server} broke");
+    let message = format!("lost the connection to the ZooKeeper server {server}");
     BackendError::new(ErrorCategory::Connection, CallOutcome::Unknown, message)
 }

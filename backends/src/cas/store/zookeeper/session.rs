@@ -81,7 +81,8 @@ impl Dialer for ZookeeperDialer {
     ) -> Result<ZookeeperSession, BackendError> {
         let step_timeout = self.response_timeout.for_setup_call(self.member_count());
         let server = &self.config.servers[member];
-        let timed_out = |_| dial::connect_error(server, ErrorCategory::Timeout, "does not respond");
+        let timed_out =
+            |_| dial::connect_error(server, ErrorCategory::Timeout, "is not responding");
 
         // Opening a session is a write to the ensemble, so afterwards this server has caught up
         // with everything that this process wrote earlier.
@@ -200,7 +201,7 @@ impl ZookeeperSession {
         reply: Option<Result<OpReply, ErrorCode>>,
     ) -> Result<ScopeNode, BackendError> {
         let Some((data, version)) = self.data_from_reply(path, reply)? else {
-            let message = format!("the node {path} was deleted, and is created again");
+            let message = format!("the node {path} was deleted and will be recreated");
             return Err(BackendError::not_applied(
                 ErrorCategory::Unavailable,
                 message,

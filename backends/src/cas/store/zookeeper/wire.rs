@@ -89,7 +89,7 @@ pub(super) enum OpReply {
 
 /// The received bytes do not follow the protocol.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("a response ends early or has a wrong length")]
+#[error("the response is truncated or has an invalid length")]
 pub(super) struct DecodeError;
 
 impl ZookeeperOp {

@@ -47,7 +47,7 @@ async fn each_account_has_only_the_permissions_that_it_needs() {
     the_operator_may_change_only_its_own_metadata_of_pods(&harness).await;
     the_check_may_only_create_pods_in_a_dry_run(&harness).await;
     frequent_writes_match_no_admission_policy(&harness).await;
-    assert_check_fails_with(&harness, "no webhook reviews pods").await;
+    assert_check_fails_with(&harness, "the webhook was not called").await;
 }
 
 fn pod(name: &str, labels: &Value) -> Value {

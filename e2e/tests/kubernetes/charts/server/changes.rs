@@ -92,7 +92,7 @@ async fn an_edit_cannot_move_the_keys_of_a_correctness_policy() {
                 let message = error.to_string();
                 assert!(
                     message.contains(&format!("{field}: "))
-                        && message.contains("with purpose Correctness"),
+                        && message.contains("while purpose is Correctness"),
                     "{}: {message}",
                     case.name
                 );

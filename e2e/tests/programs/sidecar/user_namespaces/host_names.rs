@@ -95,7 +95,7 @@ fn assert_lookups_fail(prefix: &str, cause: &str) {
     ];
 
     let authority = CertificateAuthority::new("Test").certificate();
-    let expected = format!("the host name unknown.test. cannot be resolved ({cause}");
+    let expected = format!("cannot resolve the host name unknown.test. ({cause}");
     for line in check(&backends, prefix, &authority) {
         assert!(line.contains(&expected), "{line}");
     }

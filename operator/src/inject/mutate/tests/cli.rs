@@ -80,7 +80,7 @@ fn a_container_with_the_mount_cannot_move_before_the_sidecar() {
 
     assert_eq!(
         refusal_message(&pod),
-        "spec.initContainers[0].volumeMounts: mounts /usr/local/bin/pawl before the sidecar has written it; \
+        "spec.initContainers[0].volumeMounts: mounts /usr/local/bin/pawl before the sidecar has populated it; \
          remove the mount, or start the container after the sidecar"
     );
 }
@@ -97,7 +97,7 @@ fn a_mount_that_overlaps_the_binary_is_refused() {
         let mut pod = with_data_mount(path);
         let expected = format!(
             "spec.containers[0].volumeMounts: `{path}` overlaps /usr/local/bin/pawl; use a different path, or remove \
-             pawl.dev/cli and copy the program into your image"
+             pawl.dev/cli and copy the `pawl` binary into your image"
         );
         assert_eq!(refusal_message(&pod), expected);
 

@@ -21,12 +21,15 @@ fn the_sidecar_gets_the_key_literally() {
 #[test]
 fn a_key_that_cannot_elect_a_leader_is_refused() {
     for (leader, expected) in [
-        ("leader", "no slash"),
-        ("-/leader", "the policy's name is invalid"),
+        (
+            "leader",
+            "the slash between the policy and the key is missing",
+        ),
+        ("-/leader", "the policy name is invalid"),
         ("leases/", "the key is invalid"),
         ("leases/a/../b", "the key is invalid"),
-        ("payments/leader", "is not in pawl.dev/policies"),
-        ("jobs/leader", "has the backend memory"),
+        ("payments/leader", "is not listed in pawl.dev/policies"),
+        ("jobs/leader", "uses the memory backend"),
     ] {
         let message = refusal_message(&pod_with_leader(leader));
         assert!(message.starts_with("pawl.dev/leader: "), "{message}");

@@ -80,7 +80,7 @@ fn backends_bypass_the_mesh_on_request() {
         "4567,4568,443,2181"
     );
     assert!(
-        warnings[0].contains("to port 443 bypass the mesh"),
+        warnings[0].contains("to port 443 will bypass the mesh"),
         "{warnings:?}"
     );
 }
