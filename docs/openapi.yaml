@@ -400,7 +400,7 @@ paths:
     post:
       operationId: breakLease
       tags: [leases]
-      summary: End the lease of a holder that hangs
+      summary: Break the lease of a hung holder
       description: |
         Must be sent to the holder's sidecar. The key stays closed until the last expiry that the holder was sent, or
         until it releases the lease, and then for `lease.lockDelay`.

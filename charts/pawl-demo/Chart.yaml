@@ -1,6 +1,6 @@
 apiVersion: v2
 name: pawl-demo
-description: A bank that loses money without a lock, and keeps it with Pawl; with a server for each backend for trying out
+description: A bank that loses money without a lock, and keeps it with Pawl; includes a demo server for each backend
 type: application
 version: 0.1.0
 appVersion: 0.1.0
@@ -25,7 +25,7 @@ annotations:
       platforms: [linux/amd64, linux/arm64]
   artifacthub.io/changes: |
     - kind: added
-      description: The bank, its load, and a server for each backend for trying out
+      description: The bank, its load generator, and a demo server for each backend
   artifacthub.io/links: |
     - name: Documentation
       url: https://github.com/pawl-dev/pawl/blob/main/charts/pawl-demo/README.md

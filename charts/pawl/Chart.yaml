@@ -1,6 +1,6 @@
 apiVersion: v2
 name: pawl
-description: Pawl's operator, its LockPolicy definition and the webhook that puts a lock beside every pod that asks for one
+description: The Pawl operator, the LockPolicy CRD and the webhook that injects a distributed lock sidecar into pods
 type: application
 version: 0.1.0
 appVersion: 0.1.0
@@ -38,7 +38,7 @@ annotations:
       version: v1alpha1
       name: lockpolicies.pawl.dev
       displayName: Lock policy
-      description: Which server keeps the locks, for how long a lease lasts, and which keys and limits apply
+      description: Which backend stores the locks, how long a lease lasts, and which keys and limits apply
   artifacthub.io/crdsExamples: |
     - apiVersion: pawl.dev/v1alpha1
       kind: LockPolicy
@@ -84,7 +84,7 @@ annotations:
           order: Fifo
   artifacthub.io/changes: |
     - kind: added
-      description: The operator, the webhook and the definition of LockPolicy
+      description: The operator, the webhook and the LockPolicy CRD
       links:
         - name: Changelog
           url: https://github.com/pawl-dev/pawl/blob/main/CHANGELOG.md

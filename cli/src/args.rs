@@ -13,22 +13,22 @@ use crate::{
 
 const EXIT_CODES: &str = "\
 Exit codes:
-  the command's own, or 128+n if signal n ended it
-  0    with --once-per or --once-for: the run was done before
+  the command's exit code, or 128+n if it was killed by signal n
+  0    with --once-per or --once-for: the run had already succeeded
   1    with break or forget: there was no such lease, or no mark
-  64   wrong usage, or the sidecar refuses the request
-  69   no sidecar or no backend, or with -n: the key is refused although nobody is using it
+  64   usage error, or the sidecar rejected the request
+  69   the sidecar or backend is unavailable, or with -n: the key is locked but has no live holder
   75   the key is busy
-  76   the lock was lost, or the run is not marked as done
+  76   the lock was lost, or the run was not marked as done
   124  the run reached --max-hold
   126  the command cannot be executed
-  127  the command is not found";
+  127  the command was not found";
 
 const EXAMPLES: &str = "\
 Examples:
   pawl run deploy -- ./deploy                 wait for the key, then run
   pawl run -n -E 0 sync -- ./sync             skip the run if the key is held
-  pawl run --once-per day report -- ./report  skip the run if it was done today
+  pawl run --once-per day report -- ./report  skip the run if it already succeeded today
   pawl run --standby leader -- ./work         run in one replica at a time
   pawl run -j 3 gpu -- ./train                run at most three at a time
   pawl run --backend redis://cache k -- ./x   run without a running sidecar";
@@ -61,7 +61,7 @@ impl CliArgs {
             return Ok(args);
         }
 
-        let message = "the key is missing before `--`; check the variable that it comes from\n";
+        let message = "the key is missing before `--`; check for an unset variable\n";
         Err(clap::Error::raw(
             ErrorKind::MissingRequiredArgument,
             message,
@@ -85,7 +85,8 @@ pub(crate) enum CliCommand {
         #[command(flatten)]
         options: ShowOptions,
     },
-    /// Show the leases and waiters of this sidecar, oldest first; without --policy, of all policies
+    /// List this sidecar's leases and waiters, oldest first, for all policies unless --policy is
+    /// set
     #[command(mut_args = hide_private_sidecar_option, visible_alias = "locks")]
     List {
         /// Show only this key and its permits
@@ -94,14 +95,14 @@ pub(crate) enum CliCommand {
         #[command(flatten)]
         options: ShowOptions,
     },
-    /// End the lease of a holder that hangs, so that its key becomes free
+    /// Break the lease of a hung holder to free its key
     #[command(mut_args = hide_private_sidecar_option)]
     Break(BreakOptions),
-    /// Remove the mark of a key, so that the occurrences that have succeeded can run again
+    /// Remove a key's mark, so that completed occurrences can run again
     Forget(ForgetOptions),
-    /// Print the SQL that lets a database refuse the writes of a former lock holder
+    /// Print the SQL that makes a database reject writes from a former lock holder
     Guard {
-        /// The kind of database that has the data. It need not be the backend of the locks
+        /// The type of database to protect. It can differ from the lock backend
         database: GuardedDatabase,
     },
     /// Print a shell completion script

@@ -12,8 +12,9 @@ use crate::{
     sidecar::{RESPONSE_TIMEOUT, SidecarClient, SidecarOptions},
 };
 
-const WARNING: &str = "only `pawl run` stops its work by force. Any other owner may keep working \
-    while the next holder has the key, until the fencing token stops it";
+const WARNING: &str = "only `pawl run` kills its work when its lease is broken. Any other owner \
+                       may keep working while the next holder has the key, until its fencing token \
+                       is rejected";
 
 /// The options of `pawl break`.
 #[derive(Debug, clap::Args)]
@@ -27,7 +28,7 @@ pub(crate) struct BreakOptions {
 /// The arguments that `pawl break` and `kubectl pawl break` share.
 #[derive(Debug, clap::Args)]
 pub(crate) struct BreakArgs {
-    /// Why the lease is broken, for its owner and the sidecar's log
+    /// The reason for breaking the lease, which is sent to its owner and logged by the sidecar
     #[arg(long, value_name = "TEXT")]
     pub(crate) reason: String,
     /// The fencing token of the lease; required if the key has several
@@ -51,7 +52,7 @@ pub(crate) fn break_lease(BreakOptions { args, sidecar }: &BreakOptions) -> Resu
         let permits = describe_other_permits(&sidecar, &args.key);
         if !permits.is_empty() {
             let permits = permits.join("\n  ");
-            let message = format!("to break a permit, name its own key:\n  {permits}");
+            let message = format!("to break a permit, specify the permit's key:\n  {permits}");
             return Err(CliError::Failed(message));
         }
     }
@@ -59,7 +60,7 @@ pub(crate) fn break_lease(BreakOptions { args, sidecar }: &BreakOptions) -> Resu
         let remedy = if array_items(&state["holders"]).next().is_some() {
             "only the holder's own sidecar can break a lease"
         } else {
-            "if it is held in another policy, name that with --policy"
+            "if it is held under another policy, specify that with --policy"
         };
         let found = describe_key(&state);
         return Err(CliError::Failed(format!("{found}; {remedy}")));
@@ -78,7 +79,7 @@ pub(crate) fn break_lease(BreakOptions { args, sidecar }: &BreakOptions) -> Resu
     let key = args.key.as_str();
     let seconds = response["freeInMs"].as_u64().unwrap_or(0).div_ceil(1_000);
     print_stdout(format_args!(
-        "broke the lease; {key} stays closed for {seconds}s, or less if its owner releases it"
+        "broke the lease; {key} stays locked for {seconds}s, or less if its owner releases it"
     ))
 }
 
@@ -101,7 +102,7 @@ impl BreakArgs {
         let list = leases.iter().map(describe).collect::<Vec<_>>().join("\n  ");
         Err(match self.token {
             Some(token) if matches.is_empty() => CliError::Failed(format!(
-                "no lease has the token {token}. The key is held by:\n  {list}"
+                "no lease has token {token}. The key is held by:\n  {list}"
             )),
             _ => CliError::Usage(format!(
                 "the key has several leases; select one with --token:\n  {list}"
@@ -117,7 +118,7 @@ impl BreakArgs {
             return Ok(());
         }
         if !io::stdin().is_terminal() {
-            let message = "there is no terminal to ask for confirmation; add --yes";
+            let message = "cannot ask for confirmation without a terminal; add --yes";
             return Err(CliError::Usage(message.into()));
         }
 
@@ -126,7 +127,9 @@ impl BreakArgs {
         io::stdin().read_line(&mut answer)?;
         match answer.trim().to_ascii_lowercase().as_str() {
             "y" | "yes" => Ok(()),
-            _ => Err(CliError::Failed("nothing was broken".into())),
+            _ => Err(CliError::Failed(
+                "cancelled; the lease was not broken".into(),
+            )),
         }
     }
 }
@@ -135,5 +138,5 @@ fn describe_holder(holder: &Value) -> String {
     let [owner, mode, token] =
         ["owner", "mode", "fencingToken"].map(|field| plain_text(&holder[field]));
     let age = format_age(&holder["heldForMs"]).unwrap_or_default();
-    format!("{owner} ({mode}) for {age}, with the token {token}")
+    format!("{owner} ({mode}) for {age}, with token {token}")
 }

@@ -13,7 +13,7 @@ pub(crate) fn parse(text: &str) -> Result<Duration, &'static str> {
 
     parsed
         .filter(|parsed| *parsed <= duration::MAX)
-        .ok_or("expected seconds, or a duration such as 250ms, 1.5s, 1h30m or 7d, of at most 4166d")
+        .ok_or("expected seconds, or a duration such as 250ms, 1.5s, 1h30m or 7d, up to 4166d")
 }
 
 /// Formats a duration for the API or a message, in whole milliseconds.

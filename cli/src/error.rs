@@ -58,7 +58,7 @@ pub(crate) enum CliError {
     Failed(String),
     #[error("the command succeeded, but was not marked as done, and may run again: {0}")]
     NotMarked(String),
-    #[error("ended the command to stay within --max-hold {}", duration::format(*.0))]
+    #[error("stopped the command to stay within --max-hold {}", duration::format(*.0))]
     MaxHold(Duration),
     /// The requested `maxHold` exceeds the policy's, which is the given one.
     #[error("the policy's lease.maxHold is only {}", duration::format(*.0))]

@@ -43,7 +43,7 @@ pub(crate) fn forget(options: &ForgetOptions) -> Result<(), CliError> {
     let key = options.key.as_str();
     match response["forgotten"].as_u64().unwrap_or(0) {
         0 if attempts.get() > 1 => Err(CliError::Failed(format!(
-            "{key} has no mark; if it had one, an attempt that seemed to fail has removed it"
+            "{key} has no mark; an earlier attempt that appeared to fail may have removed it"
         ))),
         0 => Err(CliError::Failed(format!("{key} has no mark"))),
         1 => print_stdout(format_args!(

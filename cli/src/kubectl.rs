@@ -27,18 +27,18 @@ const PLUGIN_NAME: &str = "kubectl-pawl";
 
 const AFTER_HELP: &str = "\
 Examples:
-  kubectl pawl locks -n shop                 who holds what, and how many wait for it
-  kubectl pawl locks -n shop account/42      the same for one key, with each waiter
+  kubectl pawl locks -n shop                 show each key's holder and number of waiters
+  kubectl pawl locks -n shop account/42      show one key and list its waiters
   kubectl pawl break -n shop account/42 --reason 'INC-7: the pod hangs'
 
-It needs the rights to list pods and to create pods/exec.
+Requires permission to list pods and to create pods/exec.
 
 Exit codes:
   1   a pod did not respond, or no lease was broken
-  64  wrong usage
+  64  usage error
   69  kubectl cannot list the pods";
 
-/// Shows and breaks the locks of Pawl's sidecars in a cluster
+/// Shows and breaks Pawl locks in a cluster
 #[derive(Debug, Parser)]
 #[command(name = PLUGIN_NAME, bin_name = "kubectl pawl", version, after_help = AFTER_HELP)]
 pub(crate) struct PluginArgs {
@@ -50,7 +50,7 @@ pub(crate) struct PluginArgs {
 
 #[derive(Debug, Subcommand)]
 enum PluginCommand {
-    /// Show who holds and who waits for each key, oldest first
+    /// Show the holders and waiters of each key, oldest first
     #[command(visible_alias = "list")]
     Locks {
         /// Show only this key and its permits, and list their waiters
@@ -60,7 +60,7 @@ enum PluginCommand {
         #[arg(short, long, default_value = "text", value_name = "FORMAT")]
         output: OutputFormat,
     },
-    /// End the lease of a holder that hangs, so that its key becomes free
+    /// Break the lease of a hung holder to free its key
     Break(BreakArgs),
 }
 
@@ -117,7 +117,7 @@ fn break_lease(cluster: &ClusterOptions, args: &BreakArgs) -> Result<(), CliErro
     if leases.is_empty() {
         if let Some(permit) = report.keys.iter().find(|key| !key.leases.is_empty()) {
             return Err(CliError::Failed(format!(
-                "only permits of {} are held; to break one, name its own key, such as {}",
+                "only permits of {} are held; to break one, specify the permit's key, such as {}",
                 args.key.as_str(),
                 permit.key
             )));

@@ -118,7 +118,7 @@ pub(crate) fn run(mut options: RunOptions) -> Result<u8, CliError> {
             Ok(options.conflict_exit_code.unwrap_or(held.exit_code()))
         }
         Err(CliError::Blocked(detail)) if options.skips_if_held() => Err(CliError::Unavailable(
-            format!("{detail}; nobody is known to be doing the work, so try again"),
+            format!("{detail}; the work may not be running anywhere, so try again"),
         )),
         Err(done @ CliError::AlreadyDone(_)) => {
             options.report(format_args!("{}: {done}", options.key.as_str()));

@@ -132,7 +132,7 @@ pub(crate) fn who_has_permits(
             describe_waiters(gate)
         ),
         Some(gate) if gate["waitingCallers"].as_u64() > Some(0) => describe_waiters(gate),
-        Some(_) => format!("nobody waits with -j {}", permits.len()),
+        Some(_) => format!("no waiters with -j {}", permits.len()),
     });
 
     options.print(
@@ -172,7 +172,7 @@ pub(crate) fn list(options: &ShowOptions, only_key: Option<&Key>) -> Result<(), 
         .collect();
     if let Some(count @ 1..) = response["hiddenPolicies"].as_u64() {
         sections.push(format!(
-            "policies that are not shown without the right --token-file (PAWL_TOKEN_FILE): {count}"
+            "policies hidden because they require a valid --token-file (PAWL_TOKEN_FILE): {count}"
         ));
     } else if sections.is_empty() {
         sections.push("the sidecar has no policy".into());
@@ -261,13 +261,15 @@ pub(crate) fn describe_key(state: &Value) -> String {
 /// Explains why a key is refused although nobody is known to be using it.
 fn explain(reason: &str) -> &'static str {
     match reason {
-        "overdue" => "its holder seems dead, but the lock has not expired yet",
-        "lock_delay" => "its holder was lost, and the policy's lease.lockDelay has not passed",
+        "overdue" => "its holder appears to be dead, but the lock has not expired yet",
+        "lock_delay" => "its holder lost it, and the policy's lease.lockDelay has not passed",
         "min_hold" => "it was released, but its minHold has not passed",
-        "reserved" => "it is kept for an earlier waiter, or until a former holder's expiry",
-        "contended" => "several callers have split the votes of the nodes",
-        "recovering" => "the backend grants nothing until the locks that it may have lost expire",
-        _ => "this version of pawl does not know that reason",
+        "reserved" => {
+            "it is reserved for an earlier waiter, or until a former holder's lease expires"
+        }
+        "contended" => "several callers are competing for it, and none has a majority of the nodes",
+        "recovering" => "the backend may have lost locks, so grants are paused until they expire",
+        _ => "this version of pawl does not recognize this reason",
     }
 }
 
@@ -280,7 +282,7 @@ pub(crate) fn describe_success(success: &Value) -> String {
     let details = format_age(&success["agoMs"]).map(|age| {
         let [at, owner, token] =
             ["at", "owner", "fencingToken"].map(|field| plain_text(&success[field]));
-        format!("at {at} ({age} ago), by {owner} with the token {token}")
+        format!("at {at} ({age} ago), by {owner} with token {token}")
     });
 
     let parts: Vec<&str> = occurrence.into_iter().chain(details.as_deref()).collect();

@@ -71,7 +71,8 @@ pub(crate) struct SidecarOptions {
     #[arg(long, value_name = "URL")]
     sidecar: Option<String>,
     /// Start a private sidecar on this backend, such as redis://cache or s3://bucket/prefix. The
-    /// variable may contain a password, and cannot be combined with PAWL_URL [env: PAWL_BACKEND]
+    /// environment variable may contain a password, and cannot be combined with PAWL_URL
+    /// [env: PAWL_BACKEND]
     #[arg(long, value_name = "URL")]
     #[serde(skip)]
     backend: Option<String>,
@@ -120,7 +121,7 @@ pub(crate) fn encode_key(key: &str) -> impl Display {
 pub(crate) fn semaphore_keys(base: &Key, count: PermitCount) -> Result<SemaphoreKeys, CliError> {
     SemaphoreKeys::new(base, count).map_err(|error| {
         CliError::Usage(format!(
-            "-j adds a suffix such as ~1 to the key, and then {error}; use a shorter key"
+            "the key is invalid once -j adds a suffix such as ~1: {error}; use a shorter key"
         ))
     })
 }
@@ -245,7 +246,7 @@ impl<'a> SidecarClient<'a> {
     pub(crate) fn for_running_sidecar(options: &'a SidecarOptions) -> Result<Self, CliError> {
         if options.backend.is_some() || !options.policy_fields.is_empty() {
             return Err(CliError::Usage(
-                "--backend and --set are for a new sidecar, which has no leases; name a running \
+                "--backend and --set start a new sidecar, which has no leases; select a running \
                  one with --sidecar, or look the key up with `pawl who`"
                     .into(),
             ));
@@ -290,7 +291,8 @@ impl<'a> SidecarClient<'a> {
             // A backend's URL that was put here by mistake may contain a password.
             let url = url.rsplit('@').next().unwrap_or_default();
             CliError::Usage(format!(
-                "--sidecar (PAWL_URL): `{url}` is no address ({error}); give http://HOST:PORT or unix:/PATH"
+                "--sidecar (PAWL_URL): `{url}` is not a valid address ({error}); use \
+                 http://HOST:PORT or unix:/PATH"
             ))
         })?;
 
@@ -467,7 +469,8 @@ impl<'a> SidecarClient<'a> {
     pub(crate) fn problem_to_error(&self, problem: &Value) -> CliError {
         let (Some(status), Some(detail)) = (problem["status"].as_u64(), problem["detail"].as_str())
         else {
-            return self.unreachable_error(io::Error::other("the response is not one of Pawl"));
+            return self
+                .unreachable_error(io::Error::other("the response is not from a Pawl sidecar"));
         };
 
         match status {
@@ -519,8 +522,8 @@ impl<'a> SidecarClient<'a> {
             "--sidecar"
         };
         CliError::Unavailable(format!(
-            "no response from a sidecar at {}: {cause}; start pawl-sidecar, give the pod the label pawl.dev/inject, \
-             or set PAWL_URL or {option}",
+            "no response from a sidecar at {}: {cause}; start pawl-sidecar, add the \
+             pawl.dev/inject label to the pod, or set PAWL_URL or {option}",
             self.url
         ))
     }
@@ -531,7 +534,10 @@ fn name_option(detail: &str, field: &Value) -> String {
     let option = FIELD_OPTIONS.iter().find(|(name, _)| field == name);
     let rewritten = option.and_then(|(name, option)| {
         // The sidecar's example is in JSON, which would be wrong on a command line.
-        let problem = detail.strip_prefix(name)?.split("; write for").next()?;
+        let problem = detail
+            .strip_prefix(name)?
+            .split("; for example, use")
+            .next()?;
         let hint = match *name {
             "minHold" => "; to run a job once in a longer period, use --once-per",
             _ => "",

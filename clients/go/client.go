@@ -188,7 +188,7 @@ func (c *Client) Once(
 
 		// The work may have returned early because of the cancellation.
 		if err := ctx.Err(); err != nil {
-			return fmt.Errorf("pawl: the run is not marked, and may run again: %w", err)
+			return fmt.Errorf("pawl: the run was not marked as done, and may run again: %w", err)
 		}
 		return lease.releaseAsDone()
 	})
@@ -212,7 +212,7 @@ func (c *Client) Lead(ctx context.Context, key string, work Work, options ...Opt
 			return err
 		}
 
-		c.log().WarnContext(ctx, "not leading", "key", key, "error", err)
+		c.log().WarnContext(ctx, "retrying leader election", "key", key, "error", err)
 		if err := sleep(ctx, campaignDelay); err != nil {
 			return err
 		}

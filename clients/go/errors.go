@@ -13,7 +13,7 @@ var (
 	// ErrHeld means that the key was still busy when the wait ended.
 	ErrHeld = errors.New("pawl: the key is busy")
 	// ErrLost means that the lease has ended, so it does not protect the work.
-	ErrLost = errors.New("pawl: the lease is lost")
+	ErrLost = errors.New("pawl: the lease was lost")
 	// ErrUnavailable means that the sidecar or its backend could not serve the call, although the
 	// client retried it.
 	ErrUnavailable = errors.New("pawl: unavailable")

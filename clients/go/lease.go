@@ -205,7 +205,7 @@ func (l *Lease) release(done bool) error {
 		l.releaseErr = l.loss
 		if l.loss == nil && done && err != nil {
 			l.releaseErr = unavailable("not_marked",
-				"the work succeeded, but may run again, because its mark failed: %v", err)
+				"the work succeeded but was not marked as done, and may run again: %v", err)
 		}
 	})
 	return l.releaseErr

@@ -261,15 +261,16 @@ func checkRequest(r *request) error {
 
 	switch {
 	case len(r.keys) > maxKeys:
-		return invalid("invalid_field", "a lease has at most %d keys, but got %d",
+		return invalid("invalid_field", "a lease can have at most %d keys, but got %d",
 			maxKeys, len(r.keys))
 	case r.shared && r.minHold.isSet:
-		return invalid("invalid_field", "MinHold needs an exclusive lease; remove it or Shared")
+		return invalid("invalid_field",
+			"MinHold requires an exclusive lease; remove either it or Shared")
 	case len(r.occurrence) > maxOccurrenceBytes:
 		return invalid("invalid_field", "Occurrence has more than %d bytes; use a shorter name",
 			maxOccurrenceBytes)
 	case r.op == opOnce && r.occurrence == "" && !r.keep.isSet:
-		return invalid("invalid_field", "Keep is required without an Occurrence")
+		return invalid("invalid_field", "Keep is required if no Occurrence is given")
 	}
 
 	keepLimit := maxKeep
@@ -292,7 +293,7 @@ func checkPermits(r *request) error {
 		return invalid("invalid_field", "Permits must be from 1 to %d, but is %d",
 			maxPermits, *r.permits)
 	case r.shared || len(r.keys) > 1:
-		return invalid("invalid_field", "Permits needs an exclusive lease of one key")
+		return invalid("invalid_field", "Permits requires an exclusive lease on a single key")
 	case *r.permits == 1:
 		return nil
 	default:
@@ -321,12 +322,13 @@ func checkKey(key string) error {
 
 	if key == "" || len(key) > maxKeyBytes || strings.ContainsFunc(key, unicode.IsControl) ||
 		slices.ContainsFunc(strings.Split(key, "/"), isDots) {
-		return invalid("invalid_key", "the key %q is refused: a key has 1 to %d bytes, no control "+
-			"characters, and no segment . or ..", key, maxKeyBytes)
+		return invalid("invalid_key", "the key %q is invalid: a key must have 1 to %d bytes, "+
+			"no control characters, and no . or .. segment", key, maxKeyBytes)
 	}
 	return nil
 }
 
 func failingError() error {
-	return unavailable("backend_unavailable", "the test double fails until Recover is called")
+	return unavailable("backend_unavailable",
+		"simulated outage in the test double; call Recover to end it")
 }

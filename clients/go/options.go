@@ -156,7 +156,7 @@ func newRequest(op operation, policy string, keys []string, options []Option) (*
 	r := &request{op: op, policy: policy, skipIfHeld: op == opTryLock}
 
 	if len(keys) == 0 {
-		return nil, invalid("invalid_key", "the list of keys is empty; give at least one key")
+		return nil, invalid("invalid_key", "the list of keys is empty; pass at least one key")
 	}
 	for _, key := range keys {
 		if !utf8.ValidString(key) {

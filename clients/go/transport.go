@@ -56,8 +56,8 @@ type grant struct {
 type leaseEnd struct{ reason, detail string }
 
 var (
-	endDeadline = leaseEnd{"deadline", "no time is left: no renewal came, MaxHold ends, " +
-		"or this process's wall clock is ahead of the sidecar's"}
+	endDeadline = leaseEnd{"deadline", "the lease ran out of time: no renewal arrived, " +
+		"MaxHold is expiring, or this process's wall clock is ahead of the sidecar's"}
 	endReleased = leaseEnd{"released", "the lease was released"}
 )
 

@@ -161,7 +161,7 @@ func deliverEvent(e event, to observer) {
 	case "renewed", "uncertain":
 		var expiry expiryData
 		if json.Unmarshal(e.data, &expiry) != nil {
-			to.ended(leaseEnd{"disconnected", "the event " + e.name + " is malformed"})
+			to.ended(leaseEnd{"disconnected", "malformed " + e.name + " event"})
 			return
 		}
 		to.extended(expiry.deadline())
@@ -196,7 +196,7 @@ func decodeProblem(data []byte) problem {
 func (p problem) toError(status int) error {
 	err := &Error{
 		Code:   cmp.Or(p.Code, fmt.Sprintf("http_%d", status)),
-		Detail: cmp.Or(p.Detail, fmt.Sprintf("the response has the status %d", status)),
+		Detail: cmp.Or(p.Detail, fmt.Sprintf("unexpected HTTP status %d", status)),
 	}
 
 	switch {

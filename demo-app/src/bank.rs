@@ -91,7 +91,7 @@ async fn open(options: &BankOptions) -> Result<(Arc<Bank>, TcpListener), Command
     let store_options = options.store_options()?;
     if options.lock_mode.is_none() && mode == LockMode::None {
         tracing::warn!(
-            "nothing keeps two payments apart: set USE_REDIS_LOCK=true, PAWL_URL or LOCK_MODE"
+            "payments are not protected by a lock; set USE_REDIS_LOCK=true, PAWL_URL or LOCK_MODE"
         );
     }
 

@@ -40,7 +40,7 @@ Takes about 20 s, prints a table, and writes cards.json and cards.svg into --out
 Use a database that nothing else uses: this replaces the schema cards_pawl_demo, and creates the schema pawl.
 docs/payments.md explains the result.")]
 pub struct CardOptions {
-    /// The database for both the accounts and the locks. Put its password into PGPASSWORD
+    /// The database for both the accounts and the locks. Set its password in PGPASSWORD
     #[arg(long, value_name = "URL")]
     pub postgres: String,
 

@@ -24,11 +24,11 @@ const EXIT_USAGE: u8 = 64;
     about,
     after_help = "\
 EXIT CODES
-  0   done, and all was as it should be
-  1   it failed: money was lost under a lock, a server is missing, …
-  64  wrong usage or configuration
+  0   success
+  1   failure, such as money lost under a lock or an unreachable server
+  64  usage or configuration error
 
-Every option is described by `pawl-demo COMMAND --help`. Logs go to stderr; RUST_LOG=debug tells more."
+See `pawl-demo COMMAND --help` for a command's options. Logs go to stderr; set RUST_LOG=debug for more detail."
 )]
 struct Cli {
     /// The log format
@@ -95,7 +95,7 @@ pub fn main() -> ExitCode {
     init_logging(cli.log_format, default_filter);
 
     let runtime = Builder::new_current_thread().enable_all().build();
-    let runtime = runtime.map_err(command_error("the runtime cannot be started"));
+    let runtime = runtime.map_err(command_error("cannot start the runtime"));
     let Err(error) = runtime.and_then(|runtime| runtime.block_on(run(&cli.command))) else {
         return ExitCode::SUCCESS;
     };
@@ -122,7 +122,7 @@ async fn run(command: &DemoCommand) -> Result<(), CommandError> {
         }
     };
 
-    let listen = |kind| signal(kind).map_err(command_error("signals cannot be received"));
+    let listen = |kind| signal(kind).map_err(command_error("cannot install signal handlers"));
     let mut interrupt = listen(SignalKind::interrupt())?;
     let mut terminate = listen(SignalKind::terminate())?;
     // Cancels `stop` on the first signal, and completes on the second.

@@ -32,6 +32,10 @@ pub(crate) async fn run_until_stopped<T>(
     stop: &CancellationToken,
     work: impl Future<Output = Result<T, CommandError>>,
 ) -> Result<T, CommandError> {
-    let stopped = || Err(CommandError::Failed("stopped before the end".to_owned()));
+    let stopped = || {
+        Err(CommandError::Failed(
+            "interrupted before completion".to_owned(),
+        ))
+    };
     stop.run_until_cancelled(work).await.unwrap_or_else(stopped)
 }

@@ -24,9 +24,9 @@ const MAX_BACKOFF: Duration = Duration::from_secs(30);
 #[command(after_help = "\
 EXAMPLES
   USE_REDIS_LOCK=true pawl-demo hold job/7 --for 2s                # waits in the queue for LOCK_WAIT
-  USE_REDIS_LOCK=true pawl-demo hold job/7 --for 2s --retries 5    # tries, and again after 100, 200, 400, … ms
+  USE_REDIS_LOCK=true pawl-demo hold job/7 --for 2s --retries 5    # retries after 100, 200, 400, … ms
 
-Exits 1 when it did not get the lock, or lost it.")]
+Exits with 1 if it fails to acquire the lock, or loses it.")]
 pub struct HoldOptions {
     /// The key to lock
     pub key: String,
@@ -95,7 +95,7 @@ impl LockHolder<'_> {
             biased;
             _ = lease.lost() => {}
             // Print before the release, so that this line appears before the next holder's.
-            _ = stop.run_until_cancelled(pause) => self.print_step(&format!("releases {key}")),
+            _ = stop.run_until_cancelled(pause) => self.print_step(&format!("releasing {key}")),
         }
 
         let released = lease.release().await.map_err(|lost| lost.reason);
@@ -109,12 +109,14 @@ impl LockHolder<'_> {
 
         let acquired = match self.options.retries {
             Some(retries) => {
-                context = format!("{context} with {} tries", retries + 1);
+                context = format!("{context} after {} tries", retries + 1);
                 self.try_lock_with_retries(lock, retries).await
             }
             None => {
                 let print = move |place| {
-                    print_stdout(format_args!("{name}: waits for {key} at place {place}"));
+                    print_stdout(format_args!(
+                        "{name}: waiting for {key} at position {place}"
+                    ));
                 };
                 lock.on_queued(print).await.map_err(describe_refusal)
             }
@@ -139,12 +141,12 @@ impl LockHolder<'_> {
 
             let delay = backoff_delay(self.options.backoff, attempt);
             let ms = delay.as_millis();
-            self.print_step(&format!("try {attempt}: {cause}; again in {ms} ms"));
+            self.print_step(&format!("try {attempt}: {cause}; retrying in {ms} ms"));
             tokio::time::sleep(delay).await;
         }
 
         try_lock().await.inspect_err(|cause| {
-            self.print_step(&format!("try {}: {cause}; gives up", retries + 1));
+            self.print_step(&format!("try {}: {cause}; giving up", retries + 1));
         })
     }
 }

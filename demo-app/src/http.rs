@@ -28,7 +28,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 #[derive(Debug, thiserror::Error)]
 pub enum HttpError {
     /// The address is malformed or has an unsupported scheme.
-    #[error("`{0}` is not an address; write http://HOST:PORT or unix:/PATH")]
+    #[error("`{0}` is not a valid address; use http://HOST:PORT or unix:/PATH")]
     InvalidAddress(String),
     /// Connecting failed, so nothing was sent. The fields are the address and the cause.
     #[error("cannot connect to {0}: {1}")]
@@ -143,7 +143,7 @@ impl HttpClient {
 
         let exchange = async { self.read_body(response.await?).await };
         let timed_out =
-            |_| HttpError::NoResponse(self.address.clone(), format!("nothing within {timeout:?}"));
+            |_| HttpError::NoResponse(self.address.clone(), format!("timed out after {timeout:?}"));
         tokio::time::timeout(timeout, exchange)
             .await
             .map_err(timed_out)?

@@ -33,8 +33,8 @@ EXAMPLES
   pawl-demo load --url http://127.0.0.1:8080 --burst 2 --for 30s
   pawl-demo load --url http://bank-1:8080 --url http://bank-2:8080 --rate 500 --for 1m --json
 
-Latency counts from when an operation was due, so a stalled server is not measured too kindly.
-Exits 1 when no operation was done or the bank cannot be reached.")]
+Latency is measured from each operation's scheduled start, so it includes the time that a server stalls.
+Exits with 1 if no operation succeeds or the bank is unreachable.")]
 pub struct LoadOptions {
     /// The bank's address; if given more than once, operations alternate between the addresses
     #[arg(long, default_value = "http://127.0.0.1:8080", value_name = "URL")]
@@ -101,7 +101,7 @@ struct LoadStats {
 /// Runs until the duration has elapsed or `stop` is cancelled, and then prints the report to
 /// stdout.
 pub async fn run(options: &LoadOptions, stop: &CancellationToken) -> Result<(), CommandError> {
-    let none_succeeded = || CommandError::Failed("not one operation was done".to_owned());
+    let none_succeeded = || CommandError::Failed("no operation succeeded".to_owned());
     let clients: Result<Vec<_>, _> = options.url.iter().map(|url| HttpClient::new(url)).collect();
     let clients = clients.map_err(usage_error("--url"))?;
     let planned = planned_operations(options)?;
@@ -112,7 +112,7 @@ pub async fn run(options: &LoadOptions, stop: &CancellationToken) -> Result<(), 
     let rate = options.rate;
     let duration = options.duration;
     print_stderr(format_args!(
-        "{planned} operations at {rate} a second for {duration:?} …"
+        "{planned} operations at {rate} per second for {duration:?} …"
     ));
 
     let started_at = clock::now();
@@ -176,7 +176,7 @@ async fn verify(
     for user in users {
         let path = format!("/api/balance/{user}");
         let response = client.get(&path, RESPONSE_TIMEOUT).await;
-        let response = response.map_err(command_error("the bank cannot be reached"))?;
+        let response = response.map_err(command_error("cannot reach the bank"))?;
         let account: Value = serde_json::from_slice(response.body()).unwrap_or_default();
 
         let message = match account["lostUpdates"].as_i64() {
@@ -198,7 +198,8 @@ fn planned_operations(options: &LoadOptions) -> Result<u32, CommandError> {
     match u32::try_from(planned) {
         Ok(planned @ 1..=100_000_000) => Ok(planned),
         _ => Err(CommandError::Usage(format!(
-            "--rate and --for: {planned} operations; choose 1 to 100000000"
+            "--rate and --for: the number of operations must be from 1 to 100000000, but is \
+             {planned}"
         ))),
     }
 }
@@ -224,7 +225,7 @@ async fn open_accounts(
         };
         let is_transient = |_: &HttpError| true;
         let response = retry_with_timeout(options.connect_timeout, is_transient, open).await;
-        let response = response.map_err(command_error("the bank cannot be reached"))?;
+        let response = response.map_err(command_error("cannot reach the bank"))?;
 
         if !response.status().is_success() {
             let problem: Value = serde_json::from_slice(response.body()).unwrap_or_default();
@@ -311,11 +312,12 @@ fn print_report(options: &LoadOptions, stats: &LoadStats, elapsed: Duration) {
         "operations  {issued} issued, {done} done in {seconds:.1} s"
     ));
     print_stdout(format_args!(
-        "rate        {rate} a second of {} requested",
+        "rate        {rate} per second ({} requested)",
         options.rate
     ));
     print_stdout(format_args!(
-        "latency     p50 {p50} ms, p90 {p90} ms, p99 {p99} ms, max {max} ms (from when it was due)"
+        "latency     p50 {p50} ms, p90 {p90} ms, p99 {p99} ms, max {max} ms (from the scheduled \
+         start)"
     ));
     if stats.errors.is_empty() {
         print_stdout("errors      none");

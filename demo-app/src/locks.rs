@@ -127,7 +127,7 @@ impl LockOptions {
         let name = &self.policy;
         let is_name_byte = |b: u8| b.is_ascii_alphanumeric() || b"-.".contains(&b);
         if name.is_empty() || !name.bytes().all(is_name_byte) {
-            let message = format!("--policy: `{name}` is not the name of a policy");
+            let message = format!("--policy: `{name}` is not a valid policy name");
             return Err(CommandError::Usage(message));
         }
 

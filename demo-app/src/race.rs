@@ -92,7 +92,7 @@ async fn run_all_modes(env: &RaceEnvironment<'_>) -> Result<Vec<RaceRound>, Comm
 
             think_time = think_time.max(Duration::from_millis(5)) * 2;
             env.print_progress(&format!(
-                "no update was lost; again with --think {think_time:?}"
+                "no update was lost; retrying with --think {think_time:?}"
             ));
             rounds = run_rounds(env, mode, think_time).await?;
         }

@@ -20,7 +20,7 @@ pub(crate) async fn retry_with_timeout<T, E: Display>(
     loop {
         match attempt().await {
             Err(error) if is_transient(&error) && deadline.remaining() >= RETRY_INTERVAL => {
-                tracing::warn!(%error, "trying again in a second");
+                tracing::warn!(%error, "retrying in one second");
                 tokio::time::sleep(RETRY_INTERVAL).await;
             }
             result => return result,

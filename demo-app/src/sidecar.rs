@@ -60,7 +60,8 @@ impl SidecarGroup {
     ) -> Result<Self, CommandError> {
         let path = find_executable(executable)?;
 
-        let scratch_dir = ScratchDir::new().map_err(command_error("no temporary directory"))?;
+        let scratch_dir =
+            ScratchDir::new().map_err(command_error("cannot create a temporary directory"))?;
         let log_dir = log_dir.unwrap_or(scratch_dir.path());
         let mut urls = Vec::new();
         let mut programs = Vec::new();
@@ -108,9 +109,10 @@ fn find_executable(explicit: Option<&Path>) -> Result<PathBuf, CommandError> {
 
     found.ok_or_else(|| {
         let location = explicit.map(|explicit| format!("at {}", explicit.display()));
-        let location = location.unwrap_or("beside this program or on the PATH".to_owned());
+        let location = location.unwrap_or("next to this program or on the PATH".to_owned());
         CommandError::Usage(format!(
-            "there is no pawl-sidecar {location}; build it with `cargo build --release -p pawl-sidecar`, or name it with --sidecar-bin"
+            "cannot find pawl-sidecar {location}; build it with `cargo build --release -p \
+             pawl-sidecar`, or set its path with --sidecar-bin"
         ))
     })
 }

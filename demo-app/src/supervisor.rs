@@ -67,7 +67,7 @@ impl ProcessSupervisor {
     /// Starts all programs and waits until they are ready. Cancel safe.
     pub async fn start(programs: Vec<ProcessSpec>) -> Result<Self, CommandError> {
         let children: io::Result<Vec<Child>> = programs.iter().map(ProcessSpec::spawn).collect();
-        let children = children.map_err(command_error("a process cannot be started"))?;
+        let children = children.map_err(command_error("cannot start a process"))?;
 
         let supervisor = Self::default();
         for (program, mut child) in programs.into_iter().zip(children) {
@@ -148,13 +148,13 @@ impl ProcessSpec {
         loop {
             let last_error = match client.get("/readyz", Duration::from_secs(2)).await {
                 Ok(response) if response.status().is_success() => return Ok(()),
-                Ok(response) => format!("it responds with {}", response.status()),
+                Ok(response) => format!("it responded with {}", response.status()),
                 Err(error) => error.to_string(),
             };
 
             // Waiting for an exit doubles as the delay between probes.
             if let Ok(Ok(status)) = timeout(Duration::from_millis(10), child.wait()).await {
-                return Err(format!("it ended: {status}"));
+                return Err(format!("it exited ({status})"));
             }
             if started_at.elapsed() > READY_TIMEOUT {
                 return Err(format!(
@@ -169,12 +169,12 @@ impl ProcessSpec {
         while let Some(Ok(status)) = stop.run_until_cancelled(child.wait()).await {
             let name = &self.name;
             let tail = self.log_tail();
-            tracing::warn!("{name} ended ({status}); starting it again\n{tail}");
+            tracing::warn!("{name} exited ({status}); restarting it\n{tail}");
 
             let delay_elapsed = stop.run_until_cancelled(sleep(RESTART_DELAY)).await;
             match delay_elapsed.map(|()| self.spawn()) {
                 Some(Ok(restarted)) => child = restarted,
-                Some(Err(error)) => tracing::error!(%error, "{name} cannot be restarted"),
+                Some(Err(error)) => tracing::error!(%error, "cannot restart {name}"),
                 None => return,
             }
         }

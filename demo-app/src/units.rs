@@ -11,9 +11,9 @@ pub const MAX_DURATION: Duration = Duration::from_hours(24);
 pub fn parse_duration(text: &str) -> Result<Duration, String> {
     match text.parse::<SignedDuration>().and_then(Duration::try_from) {
         Ok(duration) if duration <= MAX_DURATION => Ok(duration),
-        Ok(_) => Err(format!("`{text:.40}` is too long; at most 24h")),
+        Ok(_) => Err(format!("`{text:.40}` is too long; the maximum is 24h")),
         Err(_) => Err(format!(
-            "`{text:.40}` is not a duration; write it like 250ms, 10s or 1h30m"
+            "`{text:.40}` is not a duration; use a value such as 250ms, 10s or 1h30m"
         )),
     }
 }
@@ -23,7 +23,7 @@ pub fn parse_bool(text: &str) -> Result<bool, &'static str> {
     match text.to_ascii_lowercase().as_str() {
         "true" | "on" | "yes" | "1" => Ok(true),
         "" | "false" | "off" | "no" | "0" => Ok(false),
-        _ => Err("write true or false"),
+        _ => Err("expected true or false"),
     }
 }
 

@@ -39,7 +39,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub async fn run(config: SidecarConfig, directory: PolicyDirectory, scope: CheckScope) -> ExitCode {
     let result = match directory.read() {
         Ok(_) => collect_status(config, directory, scope).await,
-        Err(error) => Err(format!("the directory cannot be read: {error}")),
+        Err(error) => Err(format!("cannot read the policy directory: {error}")),
     };
     let (text, all_passed) = match result {
         Ok(status) => format_report(&status, scope),
@@ -137,7 +137,7 @@ fn format_report(status: &Value, scope: CheckScope) -> (String, bool) {
         let file = text(&error["file"]);
         let reason = text(&error["reason"]);
         lines.push(format!(
-            "{file}: refused ({reason}): {}",
+            "{file}: rejected ({reason}): {}",
             text(&error["message"])
         ));
         all_passed = false;
@@ -154,11 +154,7 @@ fn format_report(status: &Value, scope: CheckScope) -> (String, bool) {
             let is_ready = ready["status"] == "True";
             all_passed &= is_ready;
 
-            let summary = if is_ready {
-                "grants locks"
-            } else {
-                "grants no locks"
-            };
+            let summary = if is_ready { "is ready" } else { "is not ready" };
             let reason = text(&ready["reason"]);
             let message = text(&ready["message"]);
             // Writing to a String cannot fail.
@@ -174,7 +170,7 @@ fn format_report(status: &Value, scope: CheckScope) -> (String, bool) {
     }
 
     if lines.is_empty() {
-        lines.push("there is no policy: files end in .yaml, .yml or .json".to_owned());
+        lines.push("no policies found: file names must end in .yaml, .yml or .json".to_owned());
         all_passed = false;
     }
 

@@ -34,33 +34,33 @@ pub const PROGRAM: &str = "pawl-sidecar";
 
 const EXAMPLES: &str = "\
 Examples:
-  Locks in Redis, without a policy file:
+  Store locks in Redis, without a policy file:
     pawl-sidecar --backend redis://cache --set lease.ttl=30s
     curl -X POST http://127.0.0.1:4600/v1/locks/-/account/42
 
-  For an application's tests, any policy name, with locks in the sidecar's memory:
+  Serve any policy name from memory, for an application's tests:
     pawl-sidecar --dev
 
-  With a password for the policy `payments` in secrets/payments/password, and a socket for other containers:
+  Read the `payments` policy's password from secrets/payments/password, and also listen on a socket:
     pawl-sidecar --policies policies --secrets secrets --socket /run/pawl/pawl.sock
 
-  Check if the sidecar of this container is ready, for the kubelet's exec probes (waits up to 8 s; exit code 0 or 1):
+  Check whether the sidecar in this container is ready, for exec probes (waits up to 8 s; exit code 0 or 1):
     pawl-sidecar --probe
 
-  Are these policies valid, and do their backends grant locks?
+  Validate policies, and optionally test their backends:
     pawl-sidecar --check policies
     pawl-sidecar --check policies --check-backends --secrets secrets
 
 Signals:
-  SIGTERM or SIGINT drains: acquires are refused with 503, leases end after --drain-timeout as --on-term says,
-  exit code 0. A second signal ends the process at once.
-  SIGHUP reads the policies again, for file systems that report no changes. SIGUSR1 and SIGUSR2 do nothing.
+  SIGTERM or SIGINT starts a drain: acquires fail with 503, leases end after --drain-timeout (see --on-term),
+  and the exit code is 0. A second signal terminates the process immediately.
+  SIGHUP reloads the policies, for file systems without change notifications. SIGUSR1 and SIGUSR2 are ignored.
 
 Exit codes:
-  0   drained, or --check found nothing wrong
-  1   a task failed, an address could not be bound, or --check found something wrong
-  64  bad configuration
-  70  the event loop stood still for 30 s; nothing was released";
+  0   drained, or --check found no problems
+  1   a task failed, an address could not be bound, or --check found a problem
+  64  invalid configuration
+  70  the event loop stalled for 30 s; no locks were released";
 
 /// Distributed locks for the application next to it: one HTTP call acquires a lock, and the sidecar
 /// keeps renewing it and reports if it is lost.
@@ -83,13 +83,13 @@ pub struct Args {
         help_heading = "Policies"
     )]
     secrets: Option<PathBuf>,
-    /// Keep credentials from those who may edit the policies, as an injected sidecar does: secrets
-    /// are in DIR/<policy>/<name of the Secret>/, and the cloud identity of this process goes only
-    /// over HTTPS, to S3, Google Cloud Storage and --cloud-identity-hosts
+    /// Protect credentials from users who can edit the policies, as an injected sidecar does:
+    /// secrets are read from DIR/<policy>/<name of the Secret>/, and this process's cloud identity
+    /// is sent only over HTTPS, to S3, Google Cloud Storage and --cloud-identity-hosts
     #[arg(long, env = "PAWL_UNTRUSTED_POLICIES", help_heading = "Policies")]
     untrusted_policies: bool,
-    /// With --untrusted-policies: further hosts that may receive the cloud identity, each as HOST
-    /// or HOST:PORT, separated by commas
+    /// With --untrusted-policies: additional hosts that may receive the cloud identity, as a
+    /// comma-separated list of HOST or HOST:PORT
     #[arg(
         long,
         env = "PAWL_CLOUD_IDENTITY_HOSTS",
@@ -199,14 +199,14 @@ pub struct Args {
         help_heading = "Operation"
     )]
     on_term: OnTerm,
-    /// Show keys in warnings as the first 16 digits of their SHA-256, for keys that are personal
-    /// data. The debug log still has the keys
+    /// Replace keys in warnings with the first 16 digits of their SHA-256 hash, for keys that
+    /// contain personal data. The debug log still shows the keys
     #[arg(long, env = "PAWL_HASH_KEYS", help_heading = "Operation")]
     hash_keys: bool,
     #[command(flatten)]
     log: LogArgs,
 
-    /// Maximum number of keys that are held or waited for at a time, across all policies
+    /// Maximum number of keys held or waited for at the same time, across all policies
     #[arg(
         long,
         env = "PAWL_MAX_KEYS",
@@ -215,7 +215,7 @@ pub struct Args {
         help_heading = "Limits"
     )]
     max_keys: String,
-    /// Maximum number of leases at a time, across all policies
+    /// Maximum number of concurrent leases, across all policies
     #[arg(
         long,
         env = "PAWL_MAX_LEASES",
@@ -224,7 +224,7 @@ pub struct Args {
         help_heading = "Limits"
     )]
     max_leases: String,
-    /// Maximum number of waiting callers at a time, across all policies
+    /// Maximum number of concurrent waiters, across all policies
     #[arg(
         long,
         env = "PAWL_MAX_WAITERS",
@@ -403,7 +403,7 @@ impl TryFrom<Args> for SidecarConfig {
 fn check_directory(setting: SettingName, path: PathBuf) -> Result<PathBuf, ConfigError> {
     if path.as_os_str().is_empty() || path.is_file() {
         let problem = format!("`{}` is not a directory", path.display());
-        return Err(ConfigError::new(setting, problem, "give a directory"));
+        return Err(ConfigError::new(setting, problem, "specify a directory"));
     }
     Ok(path)
 }
@@ -411,7 +411,7 @@ fn check_directory(setting: SettingName, path: PathBuf) -> Result<PathBuf, Confi
 fn parse_identity(name: Option<&str>) -> Result<Owner, ConfigError> {
     let name = resolve_identity(IDENTITY, name)?;
     Owner::try_new(&name).map_err(|error| {
-        let remedy = "give 1 to 128 printable ASCII characters without spaces";
+        let remedy = "use 1 to 128 printable ASCII characters without spaces";
         ConfigError::new(IDENTITY, error.to_string(), remedy)
     })
 }
@@ -424,9 +424,9 @@ fn parse_listen_address(text: &str, policies: &PolicySource) -> Result<SocketAdd
         return Ok(listen);
     }
 
-    let problem = format!("{} can be reached from other machines", listen.ip());
+    let problem = format!("{} is reachable from other machines", listen.ip());
     let remedy =
-        "give a loopback address such as 127.0.0.1:4600; for other containers share --socket";
+        "use a loopback address such as 127.0.0.1:4600, or --socket to serve other containers";
     Err(ConfigError::new(LISTEN, problem, remedy))
 }
 
@@ -435,7 +435,7 @@ fn parse_drain_timeout(text: &str) -> Result<Duration, ConfigError> {
         ConfigError::new(
             DRAIN_TIMEOUT,
             problem,
-            "give a duration from 0s to 1h, such as 10s",
+            "use a duration from 0s to 1h, such as 10s",
         )
     };
 

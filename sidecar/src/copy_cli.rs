@@ -10,8 +10,8 @@ use std::{
 /// The `pawl` binary could not be copied.
 #[derive(Debug, thiserror::Error)]
 #[error(
-    "cannot copy {} to {}: {source}; pawl.dev/cli (--copy-cli) needs a sidecar image that has this program, and a \
-     writable volume that no earlier container mounts",
+    "cannot copy {} to {}: {source}; pawl.dev/cli (--copy-cli) requires a sidecar image that \
+     contains this binary, and a writable volume that no earlier container mounts",
     from.display(),
     to.display()
 )]

@@ -43,7 +43,7 @@ fn main() -> ExitCode {
     });
 
     result.unwrap_or_else(|error| {
-        eprintln!("{PROGRAM}: the event loop cannot be made: {error}");
+        eprintln!("{PROGRAM}: cannot create the event loop: {error}");
         ExitCode::FAILURE
     })
 }

@@ -120,7 +120,7 @@ pub(crate) async fn drain_when_parent_is_done(drain: Drain) {
         tokio::time::sleep(STREAM_CLOSE_DELAY).await;
     }
 
-    tracing::info!("the parent is done; draining");
+    tracing::info!("the parent process has finished; draining");
     drain.start();
 }
 

@@ -29,7 +29,7 @@ const SERVER_STOP_TIMEOUT: Duration = Duration::from_secs(1);
 #[derive(Debug, thiserror::Error)]
 pub enum RunError {
     /// The admin server's address could not be bound.
-    #[error("{address} cannot be bound: {source}")]
+    #[error("cannot listen on {address}: {source}")]
     Bind {
         /// The configured address.
         address: SocketAddr,
@@ -37,16 +37,16 @@ pub enum RunError {
         source: io::Error,
     },
     /// An address of the lock API could not be bound.
-    #[error("the lock API: {0}")]
+    #[error("cannot start the lock API: {0}")]
     Api(#[from] api::BindError),
     /// The backend of a policy that is defined by flags cannot be opened.
-    #[error("the backend cannot be used: {0}")]
+    #[error("cannot use the backend: {0}")]
     Backend(#[from] OpenError),
     /// The directory for the socket of a private sidecar could not be created.
-    #[error("a directory for the socket cannot be created: {0}; check TMPDIR")]
+    #[error("cannot create a directory for the socket: {0}; check TMPDIR")]
     SocketDirectory(#[source] io::Error),
     /// The token file is invalid, or could not be read or created.
-    #[error("the token file {} cannot be used: {source}", path.display())]
+    #[error("cannot use the token file {}: {source}", path.display())]
     Token {
         /// The path of the token file.
         path: PathBuf,
@@ -57,10 +57,10 @@ pub enum RunError {
     #[error("{0}")]
     Copy(#[from] CopyError),
     /// The signal handlers could not be installed.
-    #[error("signals cannot be caught: {0}")]
+    #[error("cannot install signal handlers: {0}")]
     Signals(#[source] io::Error),
     /// The metrics could not be registered, which is a bug.
-    #[error("metrics cannot be registered: {0}")]
+    #[error("cannot register metrics: {0}")]
     Metrics(#[from] prometheus::Error),
     /// A task failed, or did not stop in time.
     #[error("{0}")]
@@ -229,8 +229,8 @@ fn bind_api(
     let dev_policy = match &config.policies {
         PolicySource::Dev(policy) => {
             tracing::warn!(
-                "--dev is not for production: locks exclude only the callers of this process and \
-                 end with it, and anybody who can reach the API can take them"
+                "--dev is not for production: locks are local to this process and are lost when \
+                 it exits, and anyone who can reach the API can acquire them"
             );
             Some(policy.clone())
         }

@@ -63,8 +63,9 @@ fn read_token(file: File) -> io::Result<BearerToken> {
     if VALID_LENGTHS.contains(&token.len()) && token.bytes().all(|byte| byte.is_ascii_graphic()) {
         Ok(BearerToken(Secret::new(token.to_owned())))
     } else {
-        let problem = "it must have 32 to 4096 printable ASCII characters without spaces; `openssl rand -hex 32` makes one, \
-                       and where there is no file the sidecar makes it";
+        let problem = "the token must be 32 to 4096 printable ASCII characters without spaces; \
+                       generate one with `openssl rand -hex 32`, or delete the file and let the \
+                       sidecar create it";
         Err(io::Error::new(io::ErrorKind::InvalidData, problem))
     }
 }

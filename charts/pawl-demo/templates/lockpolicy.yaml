@@ -50,7 +50,7 @@ backend:
 {{- end }}
 {{- end -}}
 {{- if and (not .Values.policy.create) (eq .Values.bank.lockMode "sidecar") (ne .Values.policy.backend "postgres-advisory") }}
-{{- fail (printf "policy.backend=%s has no effect with policy.create=false, because your LockPolicy %s chooses the server: add --set policy.create=true,policy.name=" .Values.policy.backend (include "demo.policy" .)) }}
+{{- fail (printf "policy.backend=%s has no effect with policy.create=false, because your LockPolicy %s selects the backend; add --set policy.create=true,policy.name=" .Values.policy.backend (include "demo.policy" .)) }}
 {{- end }}
 {{- if and .Values.policy.create (eq .Values.bank.lockMode "sidecar") }}
 apiVersion: pawl.dev/v1alpha1

@@ -121,10 +121,10 @@ true
 {{- define "pawl.validate" -}}
 {{- $certificates := .Values.webhook.certificates -}}
 {{- if and (eq $certificates.mode "secret") (not $certificates.secret.name) -}}
-{{- fail "webhook.certificates.secret.name: name the Secret with tls.crt and tls.key, or use the mode self" -}}
+{{- fail "webhook.certificates.secret.name is required: set it to a Secret with tls.crt and tls.key, or set webhook.certificates.mode=self" -}}
 {{- end -}}
 {{- if and (eq $certificates.mode "certManager") $certificates.certManager.issuerRef (not $certificates.certManager.issuerRef.name) -}}
-{{- fail "webhook.certificates.certManager.issuerRef: name the issuer, or leave it empty for a self-signed one" -}}
+{{- fail "webhook.certificates.certManager.issuerRef has no name: set one, or leave issuerRef empty to use a self-signed issuer" -}}
 {{- end -}}
 {{- if eq (int .Values.webhook.port) (int .Values.admin.port) -}}
 {{- fail "webhook.port and admin.port must differ" -}}

@@ -40,7 +40,7 @@ spec:
         object.metadata.?finalizers.orValue([]).all(it, it in oldObject.metadata.?finalizers.orValue([])) &&
         object.metadata.?ownerReferences.orValue([]).all(it, it in oldObject.metadata.?ownerReferences.orValue([]))
       message: >-
-        only the operator of Pawl may write ConfigMaps whose name starts with pawl-policy-: edit the
+        only the Pawl operator may write ConfigMaps whose name starts with pawl-policy-: edit the
         LockPolicy instead, or use another name
       reason: Forbidden
 ---

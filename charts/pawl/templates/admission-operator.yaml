@@ -32,25 +32,25 @@ spec:
       expression: object.metadata.?labels.orValue({})
   validations:
     - expression: oldObject.metadata.?labels[?'pawl.dev/inject'].orValue('') == 'true'
-      message: the operator of Pawl may only patch pods with the label pawl.dev/inject
+      message: the Pawl operator may only patch pods with the label pawl.dev/inject
       reason: Forbidden
     - expression: >-
         variables.after.all(name, name in variables.ours ||
           (name in variables.before && variables.before[name] == variables.after[name])) &&
         variables.before.all(name, name in variables.ours || name in variables.after)
-      message: the operator of Pawl may change no annotation of a pod but pawl.dev/policy-sum and pawl.dev/restarted
+      message: the Pawl operator may not change pod annotations other than pawl.dev/policy-sum and pawl.dev/restarted
       reason: Forbidden
     - expression: >-
         variables.labelsAfter.all(name, (name == 'pawl.dev/leading' && 'pawl.dev/leader' in variables.before) ||
           (name in variables.labelsBefore && variables.labelsBefore[name] == variables.labelsAfter[name])) &&
         variables.labelsBefore.all(name, name == 'pawl.dev/leading' || name in variables.labelsAfter)
-      message: the operator of Pawl may change no label of a pod but pawl.dev/leading, and set that only beside pawl.dev/leader
+      message: the Pawl operator may not change pod labels other than pawl.dev/leading, which requires the pawl.dev/leader annotation
       reason: Forbidden
     - expression: >-
         object.spec == oldObject.spec &&
         object.metadata.?finalizers == oldObject.metadata.?finalizers &&
         object.metadata.?ownerReferences == oldObject.metadata.?ownerReferences
-      message: the operator of Pawl may change nothing of a pod but its own annotations and label
+      message: the Pawl operator may only change its own annotations and label on a pod
       reason: Forbidden
 ---
 apiVersion: admissionregistration.k8s.io/v1
@@ -85,12 +85,12 @@ spec:
   validations:
     - expression: >-
         (request.operation == 'DELETE' ? oldObject : object).metadata.name.startsWith('pawl-policy-')
-      message: the operator of Pawl may only write ConfigMaps whose name starts with pawl-policy-
+      message: the Pawl operator may only write ConfigMaps whose name starts with pawl-policy-
       reason: Forbidden
     - expression: >-
         request.operation == 'CREATE' ||
         oldObject.metadata.?labels[?'app.kubernetes.io/managed-by'].orValue('') == 'pawl-operator'
-      message: the operator of Pawl may only change ConfigMaps that it made
+      message: the Pawl operator may only change ConfigMaps that it created
       reason: Forbidden
 ---
 apiVersion: admissionregistration.k8s.io/v1

@@ -32,7 +32,7 @@ spec:
         authorizer.group('').resource('secrets').namespace(request.namespace).name({{ $name }}.value()).check('get').allowed()
       reason: Forbidden
       messageExpression: >-
-        'to set spec.backend, you need the right to get the Secret "' + string({{ $name }}.orValue('')) +
+        'to set spec.backend, you need permission to get the Secret "' + string({{ $name }}.orValue('')) +
         '" in {{ . }}, because sidecars send it to the server'
     {{- end }}
 ---

@@ -37,7 +37,7 @@ spec:
       expression: request.userInfo.username == 'system:serviceaccount:{{ .Release.Namespace }}:{{ include "pawl.check" . }}'
   validations:
     - expression: request.?dryRun.orValue(false)
-      message: the check of Pawl's webhook may change nothing
+      message: the Pawl webhook check may only make dry-run requests
       reason: Forbidden
 ---
 apiVersion: admissionregistration.k8s.io/v1

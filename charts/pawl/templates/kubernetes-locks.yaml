@@ -51,9 +51,9 @@ spec:
     - expression: "false"
       reason: Forbidden
       messageExpression: >-
-        'who is bound to {{ include "pawl.fullname" . }}-kubernetes-locks may write only Leases whose name starts with
+        'subjects bound to {{ include "pawl.fullname" . }}-kubernetes-locks may write only Leases whose name starts with
         "pawl.", not "' + (request.operation == 'DELETE' ? oldObject : object).metadata.name + '"; to exempt one, grant
-        the verb exempt on locks.pawl.dev with its name'
+        the exempt verb on locks.pawl.dev with its name'
 ---
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicyBinding

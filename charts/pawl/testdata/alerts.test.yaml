@@ -110,11 +110,11 @@ tests:
         exp_alerts:
           - exp_labels: { severity: warning, namespace: shop, policy: payments, backend: postgres }
             exp_annotations:
-              summary: The backend of shop/payments grants no locks while it recovers
+              summary: The backend of shop/payments is recovering and cannot grant locks
               description: >-
                 postgres may have lost locks in a crash, a failover or a restore, so Pawl waits
                 until those have expired. The pause ends by itself, at the time in the policy's
-                condition BackendReady.
+                BackendReady condition.
               runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlbackendrecovering
       - alertname: PawlBackendRecovering
         eval_time: 4m30s
@@ -215,7 +215,7 @@ tests:
             exp_annotations:
               summary: A lock of shop/payments seems stuck
               description: >-
-                Callers are piling up, or have used more than half of their wait. Find the holder
+                Waiters are piling up, or have used over half of their wait time. Find the holder
                 with `kubectl pawl locks -n shop`.
               runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlwaitersstuck
       - alertname: PawlWaitersStuck
@@ -327,9 +327,9 @@ tests:
         exp_alerts: &PawlLimitReached
           - exp_labels: { severity: warning, namespace: shop, policy: payments }
             exp_annotations:
-              summary: Sidecars refuse locks of shop/payments with 429
+              summary: Sidecars are rejecting requests for shop/payments with 429
               description: >-
-                Too many keys are held, or too many callers wait. Find out why locks are not
+                Too many keys are held, or too many callers are waiting. Find out why locks are not
                 released, or raise keys.maxHeld or keys.maxWaiters.
               runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawllimitreached
 
@@ -359,9 +359,9 @@ tests:
         exp_alerts: &PawlBackendFailing
           - exp_labels: { severity: warning, namespace: shop, policy: payments, backend: redis }
             exp_annotations:
-              summary: Requests to the backend of shop/payments fail
+              summary: Requests to the backend of shop/payments are failing
               description: >-
-                10% of the requests to redis fail, so locks may be refused or lost. The label reason
+                10% of the requests to redis fail, so locks may be refused or lost. The reason label
                 of pawl_backend_errors_total shows the cause.
               runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlbackendfailing
       - alertname: PawlBackendFailing
@@ -435,8 +435,8 @@ tests:
             exp_annotations:
               summary: The backend of shop/payments is misconfigured
               description: >-
-                Sidecars cannot use redis (config), and retries do not help. The policy's condition
-                BackendReady names the password, certificate, permission or setting to fix.
+                Sidecars cannot use redis (config), and retries do not help. The policy's BackendReady
+                condition names the password, certificate, permission or setting to fix.
               runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlbackendmisconfigured
       - alertname: PawlBackendMisconfigured
         eval_time: 23m
@@ -505,10 +505,10 @@ tests:
         exp_alerts: &PawlPolicyRefused
           - exp_labels: { severity: warning, namespace: shop, pod: a }
             exp_annotations:
-              summary: A sidecar refused a policy in shop
+              summary: A sidecar rejected a policy in shop
               description: >-
-                The sidecar of the pod a cannot load a policy, and keeps its last valid version. Its
-                log says why. After an upgrade of Pawl, restart the pod.
+                The sidecar of the pod a cannot load a policy, and keeps its last valid version. See its
+                log for the reason. If you have upgraded Pawl, restart the pod.
               runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlpolicyrefused
       - alertname: PawlPolicyRefused
         eval_time: 15m
@@ -544,7 +544,7 @@ tests:
               summary: Sidecars use different versions of shop/payments
               description: >-
                 Generation 5 of the policy has not reached all pods after five minutes. The policy's
-                condition Propagated names them.
+                Propagated condition lists them.
               runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlpolicynotpropagated
 
       - alertname: PawlPolicyNotPropagated
@@ -657,10 +657,10 @@ tests:
         exp_alerts: &PawlSidecarsMissing
           - exp_labels: { severity: warning, namespace: pawl-system }
             exp_annotations:
-              summary: 2 pods name a policy and have no sidecar
+              summary: 2 pods reference a policy but have no sidecar
               description: >-
-                These pods cannot take locks, because Pawl's webhook did not see their creation. The
-                policy's condition Propagated names them. Delete them, so that they are created with
+                These pods cannot take locks, because they were created without Pawl's webhook. The
+                policy's Propagated condition lists them. Delete them, so that they are created with
                 a sidecar.
               runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlsidecarsmissing
       - alertname: PawlSidecarsMissing

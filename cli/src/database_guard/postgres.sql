@@ -22,14 +22,14 @@ DECLARE
   v_highest bigint;
 BEGIN
   IF coalesce(p_key, '') = '' OR p_token IS NULL THEN
-    RAISE 'pawl_guard needs a key and its fencing token' USING ERRCODE = 'PW002',
+    RAISE 'pawl_guard requires a key and its fencing token' USING ERRCODE = 'PW002',
       HINT = 'Pass both, or run the program under: pawl run --guard postgres KEY';
   END IF;
 
   -- A token is about 1024 times the milliseconds since 1970. One from the far future would shut out
   -- all later holders.
   IF p_token < 1 OR p_token / 1024 > extract(epoch FROM clock_timestamp() + interval '1 day') * 1000 THEN
-    RAISE 'the fencing token % cannot have been granted', p_token USING ERRCODE = 'PW002',
+    RAISE 'fencing token % is out of range', p_token USING ERRCODE = 'PW002',
       HINT = 'Pass the token of a lease, and check the clocks of this server and of the lock backend.';
   END IF;
 
@@ -43,7 +43,7 @@ BEGIN
   RETURNING t.highest INTO v_highest;
 
   IF v_highest > p_token THEN
-    RAISE 'the fencing token % of % is stale: % was presented before', p_token, p_key, v_highest
+    RAISE 'fencing token % for key % is stale: token % has already been used', p_token, p_key, v_highest
       USING ERRCODE = 'PW001', HINT = 'The lock was lost. Acquire it again, and start over.';
   END IF;
 END
@@ -67,7 +67,7 @@ DECLARE
 BEGIN
   -- Before a row is written, returning null would silently skip the write.
   IF TG_NARGS <> 1 OR TG_LEVEL <> 'STATEMENT' THEN
-    RAISE 'create the trigger % with FOR EACH STATEMENT, and with the key as its argument', TG_NAME;
+    RAISE 'trigger % must be FOR EACH STATEMENT and have the key as its only argument', TG_NAME;
   END IF;
 
   -- A transaction that has passed the guard still has the row lock, so its token is still the newest.
@@ -77,17 +77,17 @@ BEGIN
   END IF;
 
   IF current_setting('pawl.key', true) IS DISTINCT FROM TG_ARGV[0] THEN
-    RAISE 'writes to % need the lock %', TG_TABLE_NAME, TG_ARGV[0] USING ERRCODE = 'PW002',
-      DETAIL = format('The setting pawl.key of this connection is %L.', current_setting('pawl.key', true)),
+    RAISE 'writes to % require the lock %', TG_TABLE_NAME, TG_ARGV[0] USING ERRCODE = 'PW002',
+      DETAIL = format('On this connection, pawl.key is set to %L.', current_setting('pawl.key', true)),
       HINT = 'Call pawl_guard(key, token) first in the transaction, or use pawl run --guard postgres.';
   END IF;
 
   -- A holder that has not presented its token may have read before the previous one's last write.
   SELECT t.highest INTO v_highest FROM pawl_guard_tokens t WHERE t.key = TG_ARGV[0] FOR UPDATE;
   IF NOT FOUND OR v_highest < substring(current_setting('pawl.token', true) FROM '^[0-9]{1,18}$')::bigint THEN
-    RAISE 'the fencing token of % was not presented before this write to %', TG_ARGV[0], TG_TABLE_NAME
+    RAISE 'the fencing token for key % was not presented before this write to %', TG_ARGV[0], TG_TABLE_NAME
       USING ERRCODE = 'PW002',
-      HINT = format('Call %I.pawl_guard() and commit, before the program reads.', current_schema());
+      HINT = format('Call %I.pawl_guard() and commit before reading any data.', current_schema());
   END IF;
 
   PERFORM pawl_guard();

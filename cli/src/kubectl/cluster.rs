@@ -32,16 +32,16 @@ const LIST_TIMEOUT: Duration = Duration::from_mins(5);
 #[derive(Debug, clap::Args)]
 #[command(next_help_heading = "Pods")]
 pub(super) struct ClusterOptions {
-    /// The namespace of the pods. Default: that of the context
+    /// The namespace of the pods. Default: the context's namespace
     #[arg(short, long, global = true)]
     namespace: Option<String>,
-    /// Ask the pods of all namespaces
+    /// Query pods in all namespaces
     #[arg(short = 'A', long, global = true, conflicts_with = "namespace")]
     all_namespaces: bool,
-    /// Ask only the pods that match this label selector
+    /// Query only the pods that match this label selector
     #[arg(short = 'l', long, global = true)]
     selector: Option<String>,
-    /// The context of the kubeconfig to use
+    /// The kubeconfig context to use
     #[arg(long, global = true)]
     context: Option<String>,
     /// The kubeconfig file to use
@@ -109,7 +109,7 @@ impl ClusterOptions {
     ) -> Result<T, String> {
         serde_json::from_str(&self.exec(pod, subcommand, args)?)
             .and_then(|response| serde_json::from_value(escape_json(response)))
-            .map_err(|error| format!("the sidecar's response is not understood: {error}"))
+            .map_err(|error| format!("cannot parse the sidecar's response: {error}"))
     }
 
     /// Returns the output as it is, which the caller must escape. The container's environment has

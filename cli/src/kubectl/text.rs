@@ -14,7 +14,7 @@ const NONE: &str = "-";
 pub(super) fn format_report(report: &Report, lists_waiters: bool) -> String {
     let empty = || {
         format!(
-            "nothing is held or awaited; pods asked: {}",
+            "no locks or waiters found; pods queried: {}",
             report.asked_pods
         )
     };
@@ -35,7 +35,8 @@ pub(super) fn format_report(report: &Report, lists_waiters: bool) -> String {
     }
     if !report.pods_without_sidecar.is_empty() {
         sections.push(format!(
-            "These pods name a policy but have no sidecar. Give them the label pawl.dev/inject: \"true\":\n  {}",
+            "These pods reference a policy but have no sidecar. Add the label pawl.dev/inject: \
+             \"true\":\n  {}",
             report.pods_without_sidecar.join("\n  ")
         ));
     }
@@ -135,7 +136,7 @@ fn format_deadlock(cycle: &[BlockedOwner]) -> String {
 /// Describes a lease for somebody who is about to break it.
 pub(super) fn describe_lease(key: &KeyReport, PodLease { pod, lease }: &PodLease) -> String {
     format!(
-        "{} ({}) in the pod {}/{} under the policy {}, for {}, with the token {}",
+        "{} ({}) in pod {}/{} under policy {}, for {}, with token {}",
         lease.owner,
         lease.mode,
         pod.namespace,

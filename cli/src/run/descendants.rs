@@ -232,10 +232,7 @@ fn describe(processes: &[ProcessInfo]) -> String {
         .join(", ");
 
     match processes.len() {
-        0 => format!(
-            "processes that {} does not show",
-            platform::PROCESS_LIST_NAME
-        ),
+        0 => format!("processes not visible in {}", platform::PROCESS_LIST_NAME),
         1..=MAX_NAMED_PROCESSES => names,
         count => format!("{names} and {} more", count - MAX_NAMED_PROCESSES),
     }

@@ -94,7 +94,7 @@ impl Lineage {
             }
         }
 
-        Err(io::Error::other("new processes keep appearing"))
+        Err(io::Error::other("new processes keep being created"))
     }
 
     fn is_descendant(&mut self, table: &impl ProcessTable, process: ProcessIdentity) -> bool {

@@ -47,8 +47,8 @@ pub(super) fn check_process_list() -> Result<(), CliError> {
     let own = process::unique_ids(getpid().as_raw_pid());
     own.and(process::list_all()).map(drop).map_err(|error| {
         CliError::Usage(format!(
-            "cannot track the command's processes, because macOS does not list them ({error}); \
-             run pawl outside of the sandbox"
+            "cannot track the command's processes, because listing them failed ({error}); run \
+             pawl outside the sandbox"
         ))
     })
 }

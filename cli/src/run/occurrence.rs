@@ -43,7 +43,7 @@ impl Period {
 /// runs the same name, and all but the first would be skipped.
 pub(super) fn parse_name(name: &str) -> Result<Occurrence, String> {
     if name.trim().is_empty() {
-        return Err("it is empty; check the variable that it comes from".into());
+        return Err("it is empty; check for an unset variable".into());
     } else if name.contains('$') {
         return Err(
             "it contains `$`, so a variable was not expanded; Kubernetes expands only \

@@ -25,15 +25,15 @@ use crate::{
 #[command(group = ArgGroup::new("once").conflicts_with_all(["shared", "standby"]))]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
 pub(crate) struct RunOptions {
-    /// Give up as soon as another owner is found to hold the key. If its holder seems dead, wait
-    /// for up to two ttls plus the lock delay, and then exit with 69
+    /// Fail instead of waiting if another owner holds the key. If the holder appears to be dead,
+    /// wait for up to two ttls plus the lock delay, and then exit with 69
     #[arg(short, long, aliases = ["nb", "nonblocking"], conflicts_with = "standby")]
     nonblock: bool,
-    /// Wait at most this long, such as 10m, also during an outage; a bare number is seconds.
+    /// Wait at most this long, such as 10m, even during an outage; a bare number is seconds.
     /// Default: no limit
     #[arg(short, long, visible_alias = "timeout", value_name = "DURATION", value_parser = duration::parse, conflicts_with = "standby")]
     pub(super) wait: Option<Duration>,
-    /// Take a shared lock, which other shared holders can have at the same time
+    /// Take a shared lock, which several owners can hold at the same time
     #[arg(short, long, conflicts_with = "min_hold")]
     pub(super) shared: bool,
     /// Take an exclusive lock, which is the default
@@ -46,8 +46,8 @@ pub(crate) struct RunOptions {
     /// The exit code if another owner holds the key, instead of 75
     #[arg(short = 'E', long, value_name = "CODE")]
     pub(super) conflict_exit_code: Option<u8>,
-    /// When the command exits, release the key at once, and leave running what it has started. The
-    /// command does not inherit the lease
+    /// Release the key as soon as the command exits, and leave its background processes running.
+    /// The command does not inherit the lease
     #[arg(short = 'o', long)]
     pub(super) close: bool,
     /// If the lock is lost, wait for it again and restart the command
@@ -57,7 +57,7 @@ pub(crate) struct RunOptions {
     /// follow the local date
     #[arg(long, value_name = "PERIOD", group = "once")]
     once_per: Option<Period>,
-    /// Skip the command if it has already succeeded for this name, such as that of a Job
+    /// Skip the command if it has already succeeded for this name, such as a Job's name
     #[arg(long = "once-for", value_name = "NAME", value_parser = occurrence::parse_name, group = "once")]
     pub(super) occurrence: Option<Occurrence>,
     /// How long --once-per and --once-for remember a success. Default and maximum: 400d
@@ -70,15 +70,17 @@ pub(crate) struct RunOptions {
     /// Send the stop signal after this long, KILL after --kill-after, and exit with 124
     #[arg(long, value_name = "DURATION", value_parser = time_limit::parse)]
     pub(super) max_hold: Option<Duration>,
-    /// Make the command's database connections present the key and the fencing token to the guard
-    /// that `pawl guard` prints. For postgres, this extends PGOPTIONS
+    /// Pass the key and the fencing token on the command's database connections, for the SQL from
+    /// `pawl guard` to check. For postgres, this extends PGOPTIONS
     #[arg(long = "guard", value_name = "DATABASE", conflicts_with_all = ["shared", "permits"])]
     pub(super) guarded_database: Option<GuardedDatabase>,
-    /// The signal with which pawl ends the command instead of TERM, such as QUIT for nginx. It also
-    /// interrupts a run, as TERM, INT and HUP do. If it is repeated, the first one is sent
+    /// The signal that stops the command instead of TERM, such as QUIT for nginx. It also
+    /// interrupts a run, as TERM, INT and HUP do. If the option is repeated, the first signal is
+    /// sent
     #[arg(long = "stop-signal", value_name = "SIGNAL", value_parser = signals::parse)]
     stop_signals: Vec<Signal>,
-    /// The time until KILL: after --max-hold, or after TERM to what the command leaves behind
+    /// How long to wait before sending KILL: after --max-hold, or after sending TERM to the
+    /// command's leftover processes
     #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = duration::parse)]
     pub(super) kill_after: Duration,
     /// The holder's name, as others see it. Default: USER@HOST:PID
@@ -87,10 +89,10 @@ pub(crate) struct RunOptions {
     /// How long the lock lasts without a renewal. Default: `lease.ttl` of the policy
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     pub(super) ttl: Option<Duration>,
-    /// Print no messages about waiting, a busy key, or a run that is already done
+    /// Suppress messages about waiting, a busy key, or a run that is already done
     #[arg(short, long)]
     quiet: bool,
-    /// Also print where the locks are
+    /// Also print where the locks are stored
     #[arg(long, overrides_with = "quiet")]
     pub(super) verbose: bool,
     /// Run this command line with /bin/sh, instead of COMMAND

@@ -32,7 +32,7 @@ use crate::{
 
 // Reasons for losing the lock, as they are shown to the user.
 const PAUSED_REASON: &str = "pawl was stopped or blocked until the deadline";
-const GUARD_DIED_REASON: &str = "the process of pawl that enforces the deadline has died";
+const GUARD_DIED_REASON: &str = "the pawl process that enforces the deadline has died";
 
 /// How long leftovers may run before they are reported. Many exit a moment after the command.
 const LEFTOVER_REPORT_DELAY: Duration = Duration::from_millis(500);
@@ -113,7 +113,7 @@ pub(super) fn supervise(
         grant.lease.release(sidecar)?;
     }
     if is_done {
-        return Err(CliError::NotMarked("a signal told it to end".into()));
+        return Err(CliError::NotMarked("it was interrupted by a signal".into()));
     }
     Ok(exit)
 }
@@ -396,7 +396,8 @@ impl<'a> CommandSupervisor<'a> {
                 }
                 // Even with `--quiet`, because this wait may never end.
                 options::warn(format_args!(
-                    "the command has succeeded; waiting for {}, which -o would leave running",
+                    "the command has succeeded; waiting for {}; use -o to release the lock \
+                     without waiting",
                     self.descendants.describe_work(self.guard_pid())
                 ));
                 TermStage::AwaitingLeftovers { report_at: None }

@@ -66,7 +66,7 @@ impl TimeLimit {
 pub(super) fn parse(text: &str) -> Result<Duration, String> {
     let min = Ttl::MIN.as_duration();
     match duration::parse(text)? {
-        limit if limit < min => Err(format!("it is shorter than {}", duration::format(min))),
+        limit if limit < min => Err(format!("must be at least {}", duration::format(min))),
         limit => Ok(limit),
     }
 }

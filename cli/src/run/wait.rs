@@ -230,7 +230,7 @@ impl<'a> LeaseWaiter<'a> {
         self.has_warned = false;
         if self.options.standby {
             self.options.report(format_args!(
-                "became the leader of {}, with the token {}",
+                "became the leader of {}, with token {}",
                 payload.key, payload.fencing_token
             ));
         }
@@ -250,7 +250,7 @@ impl<'a> LeaseWaiter<'a> {
         let fitted = wanted.fit_into(max_hold, ttl);
         if fitted != wanted {
             options::warn(format_args!(
-                "the policy's lease.maxHold of {} leaves no room for --max-hold and --kill-after, \
+                "the policy's lease.maxHold of {} is too short for --max-hold and --kill-after, \
                  so the command gets its stop signal after {}, and KILL {} later",
                 duration::format(max_hold),
                 duration::format(fitted.stop_after),

@@ -88,7 +88,7 @@ impl PrivateSidecar {
         let spawned = command(backend, fields).stdin(reader).spawn();
         let mut process = spawned.map_err(|error| {
             CliError::Unavailable(format!(
-                "--backend (PAWL_BACKEND) needs the program {PROGRAM}, which cannot be run: \
+                "--backend (PAWL_BACKEND) requires {PROGRAM}, which could not be started: \
                  {error}; install it next to pawl or on the PATH"
             ))
         })?;
@@ -219,7 +219,7 @@ fn check_version(sidecar: &str, own: &str) -> Result<(), CliError> {
     match parse(sidecar).zip(parse(own)) {
         Some((theirs, ours)) if theirs.0 == ours.0 && theirs.1.abs_diff(ours.1) <= 1 => Ok(()),
         _ => Err(CliError::Unavailable(format!(
-            "{} has the version `{sidecar}`, which is more than one minor version away from pawl \
+            "{} is version `{sidecar}`, which is more than one minor version away from pawl \
              {own}; install both from the same release",
             find_program().display()
         ))),

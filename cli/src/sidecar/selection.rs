@@ -118,7 +118,7 @@ impl SidecarOptions {
         // The variable is meant for another sidecar, but the argument would be ignored.
         if self.policy != "-" && variable("PAWL_POLICY").as_ref() != Some(&self.policy) {
             return Err(CliError::Usage(format!(
-                "--policy cannot select the policy of a private sidecar; write --set \
+                "--policy cannot select the policy of a private sidecar; use --set \
                  metadata.name={}, or --set keys.prefix with that policy's prefix",
                 self.policy
             )));
@@ -133,13 +133,13 @@ impl SidecarOptions {
                 Ok(SelectedSidecar::Outer(outer))
             }
             None => usage(
-                "PAWL_BACKEND stands for the backend of a `pawl run` other than the nearest outer \
+                "PAWL_BACKEND was inherited from a `pawl run` other than the innermost enclosing \
                  one; set PAWL_BACKEND again, or choose with --backend or --sidecar",
             ),
             Some(_) => usage(
-                "the outer `pawl run` keeps the login in PAWL_BACKEND to itself, and its sidecar \
-                 has another --set or PAWL_SET than this command; give both the same, set \
-                 PAWL_BACKEND again, or choose with --backend or --sidecar",
+                "cannot reuse the sidecar of the outer `pawl run`, which has a different --set or \
+                 PAWL_SET and does not pass on the credentials in PAWL_BACKEND; use the same \
+                 settings for both, set PAWL_BACKEND again, or choose with --backend or --sidecar",
             ),
         }
     }

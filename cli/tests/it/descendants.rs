@@ -15,7 +15,7 @@ fn after_a_success_leftovers_are_named_and_keep_the_key() {
     let daemon = fixture.wait_for_line("pid");
 
     wrapper.wait_for_output(&format!("waiting for sh (pid {daemon})"));
-    wrapper.wait_for_output("-o would leave");
+    wrapper.wait_for_output("use -o to release");
     fixture.pawl("run -w 200ms k true").assert_exit(EXIT_BUSY);
 
     fixture.touch("go");

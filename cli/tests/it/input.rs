@@ -20,7 +20,7 @@ fn invalid_usage_exits_with_64_and_names_the_cause() {
         ("a/../b -- touch ran", "the segment at offset 2"),
         ("a\tb -- touch ran", "control character"),
         (&format!("{long_key} -- touch ran"), "at most 253"),
-        ("-w 100000h k -- touch ran", "at most 4166d"),
+        ("-w 100000h k -- touch ran", "up to 4166d"),
         ("-w 10x k -- touch ran", "such as 250ms"),
         ("-w 1m5 k -- touch ran", "such as 250ms"),
         ("-n --standby k -- touch ran", "cannot be used with"),
@@ -55,7 +55,7 @@ fn invalid_usage_exits_with_64_and_names_the_cause() {
              longer period, use --once-per",
         ),
         ("--min-hold 1s -s k -- touch ran", "cannot be used with"),
-        ("--max-hold 1ms k -- touch ran", "it is shorter than 100ms"),
+        ("--max-hold 1ms k -- touch ran", "must be at least 100ms"),
         ("--stop-signal KILL k -- touch ran", "such as QUIT"),
         ("-E 256 k -- touch ran", "0..=255"),
         (

@@ -72,7 +72,7 @@ fn who_shows_the_last_success_until_it_is_forgotten() {
 
     let who = fixture.pawl("who k").assert_exit(0);
     assert!(who.contains("\nlast success: v1, at 20"), "{who}");
-    assert!(who.contains(" ago), by ann with the token "), "{who}");
+    assert!(who.contains(" ago), by ann with token "), "{who}");
 
     // Forgetting takes the lock.
     let _holder = fixture.start_holder("k", "");
@@ -81,7 +81,7 @@ fn who_shows_the_last_success_until_it_is_forgotten() {
     wait_until("it waits", || fixture.key_state()["waiters"] == 1);
     fixture.touch("go");
     forget.assert_exit_with(0, "forgot 2 occurrences of k");
-    sidecar.wait_for_output("forgot the runs of a key");
+    sidecar.wait_for_output("removed the mark of a key");
 
     assert!(!fixture.pawl("who k").assert_exit(0).contains("success"));
     fixture
@@ -118,7 +118,7 @@ fn a_command_that_exits_with_0_after_an_interruption_leaves_no_mark() {
         let (mut wrapper, _) = fixture.start_holder("--once-for v1 --stop-signal usr2 k", setup);
 
         wrapper.signal(signal);
-        wrapper.assert_exit_with(EXIT_LOST, "a signal told it to end");
+        wrapper.assert_exit_with(EXIT_LOST, "it was interrupted by a signal");
 
         fixture.run("--once-for v1 k", "exit 4").assert_exit(4);
     }
@@ -155,7 +155,7 @@ fn term_to_wrapper_and_command_together_leaves_no_mark() {
         // An error means that the forwarded signal was faster.
         let _ = kill_process(command, Signal::TERM);
 
-        wrapper.assert_exit_with(EXIT_LOST, "a signal told it to end");
+        wrapper.assert_exit_with(EXIT_LOST, "it was interrupted by a signal");
     }
 }
 

@@ -215,7 +215,7 @@ fn a_private_sidecar_of_a_distant_version_is_refused() {
 
     fixture
         .shell("chmod +x pawl-sidecar; cp $(command -v pawl) .; ./pawl who --backend etcd://a k")
-        .assert_exit_with(EXIT_UNAVAILABLE, "has the version `99.0.0`");
+        .assert_exit_with(EXIT_UNAVAILABLE, "is version `99.0.0`");
 }
 
 #[test]
@@ -240,7 +240,7 @@ fn a_standby_reports_its_wait_once_and_then_its_token() {
 
     let output = standby.assert_exit(0);
     let token = fixture.wait_for_line("token");
-    let expected = format!("pawl: became the leader of k, with the token {token}");
+    let expected = format!("pawl: became the leader of k, with token {token}");
     assert_eq!(output.lines().skip(1).collect::<Vec<_>>(), [expected]);
 }
 

@@ -50,7 +50,7 @@ fn who_and_list_show_the_holder() {
 fn break_ends_only_the_lease_that_was_meant() {
     let (fixture, _sidecar) = CliFixture::with_sidecar();
     let refusal = fixture.pawl("break k --reason r -y").assert_exit(1);
-    for text in ["k is free", "name that with --policy"] {
+    for text in ["k is free", "specify that with --policy"] {
         assert!(refusal.contains(text), "{refusal}");
     }
 
@@ -62,7 +62,7 @@ fn break_ends_only_the_lease_that_was_meant() {
 
     for (args, code, text) in [
         ("-y", EXIT_USAGE, "select one with --token"),
-        ("-y --token 1", 1, "no lease has the token 1"),
+        ("-y --token 1", 1, "no lease has token 1"),
         (&format!("--token {token}"), EXIT_USAGE, "add --yes"),
         (&format!("-y --token {token}"), 0, "broke the lease"),
     ] {
@@ -71,7 +71,10 @@ fn break_ends_only_the_lease_that_was_meant() {
             .assert_exit_with(code, text);
     }
 
-    first.assert_exit_with(EXIT_LOST, "lost the lock on k: somebody broke it: INC-7");
+    first.assert_exit_with(
+        EXIT_LOST,
+        "lost the lock on k: the lease was broken on request: INC-7",
+    );
     assert!(second.is_running());
     second.signal(Signal::TERM);
     second.assert_killed_by(Signal::TERM);

@@ -110,7 +110,11 @@ impl Attempt<'_> {
                 Event::Ended(end) => return Err(no_grant(&end.detail)),
                 Event::Failing(error) => {
                     if !is_failing {
-                        warn!(keys = ?self.request.keys, error, "still waiting, but calls fail");
+                        warn!(
+                            keys = ?self.request.keys,
+                            error,
+                            "still waiting, but backend calls are failing"
+                        );
                     }
                     is_failing = true;
                 }
@@ -141,7 +145,7 @@ impl Attempt<'_> {
 }
 
 fn no_grant(cause: &str) -> Error {
-    Error::no_sidecar(format!("the sidecar granted no lease: {cause}"))
+    Error::no_sidecar(format!("the sidecar did not grant a lease: {cause}"))
 }
 
 fn choose_margin(requested: Option<Duration>, grant: &Grant) -> Result<Duration, Error> {

@@ -90,7 +90,7 @@ pub struct Holder {
 
 /// A lease has ended, so it does not protect the work. Another caller may have the key.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
-#[error("the lock on {} is lost ({reason}): {detail}", .keys.join(", "))]
+#[error("the lock on {} was lost ({reason}): {detail}", .keys.join(", "))]
 #[non_exhaustive]
 pub struct Lost {
     /// The keys of the lease.
@@ -126,8 +126,8 @@ impl Lost {
     }
 
     pub(crate) fn deadline(keys: &[String]) -> Self {
-        let detail = "no time is left: no renewal came, max_hold ends, \
-                      or this process's wall clock is ahead of the sidecar's";
+        let detail = "the lease ran out of time: no renewal arrived, max_hold is expiring, or \
+                      this process's wall clock is ahead of the sidecar's";
         Self::new(keys, "deadline", detail)
     }
 

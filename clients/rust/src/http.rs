@@ -138,7 +138,7 @@ impl HttpTransport {
             head = head.header(AUTHORIZATION, read_authorization(path)?);
         }
         let request = head.body(body).map_err(|error| {
-            let detail = format!("the key or the policy's name cannot be sent: {error}");
+            let detail = format!("invalid key or policy name: {error}");
             Error::invalid("invalid_key", detail)
         })?;
 
@@ -151,8 +151,8 @@ impl HttpTransport {
 
     fn unreachable(&self, cause: impl std::fmt::Display) -> Error {
         Error::no_sidecar(format!(
-            "the sidecar at {} does not respond ({cause}); check that it runs, and that PAWL_URL \
-             is its address",
+            "the sidecar at {} is not responding ({cause}); check that it is running and that \
+             PAWL_URL is its address",
             self.url
         ))
     }
@@ -222,7 +222,7 @@ impl EventStream for HttpStream {
                     let error = wire::decode_error(status, &body, &self.keys);
                     self.end(Event::Refused(error));
                 }
-                Err(cause) => self.disconnect(&format!("the connection has ended ({cause})")),
+                Err(cause) => self.disconnect(&format!("the connection ended ({cause})")),
             }
         }
         Poll::Ready(self.events.pop_front())

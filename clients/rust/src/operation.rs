@@ -325,7 +325,7 @@ impl Acquire<Lead> {
                 Err(
                     error @ (RunError::Lost { .. } | RunError::Lock(Error::Unavailable { .. })),
                 ) => {
-                    warn!(keys = ?self.request.keys, %error, "campaigning again");
+                    warn!(keys = ?self.request.keys, %error, "retrying leader election");
                 }
                 result => return result,
             }

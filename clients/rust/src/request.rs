@@ -55,7 +55,7 @@ impl AcquireRequest {
     /// Validates what the sidecar cannot validate, because it would not reach it intact.
     pub(crate) fn validate(&self) -> Result<(), Error> {
         if self.keys.is_empty() {
-            let detail = "the list of keys is empty; give at least one key";
+            let detail = "the list of keys is empty; pass at least one key";
             return Err(Error::invalid("invalid_key", detail));
         }
 

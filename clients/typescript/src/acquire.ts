@@ -100,7 +100,7 @@ async function waitForGrant(stream: Stream, { keys, signal }: AcquireRequest): P
       switch (event?.type) {
         case "waiting":
           if (event.failure && !isFailing) {
-            const message = `still waiting for ${keys.join(", ")}, but calls fail`;
+            const message = `still waiting for ${keys.join(", ")}, but backend calls are failing`;
             process.emitWarning(`${message}: ${event.failure}`, "PawlWarning");
           }
           isFailing = event.failure !== undefined;
@@ -110,7 +110,10 @@ async function waitForGrant(stream: Stream, { keys, signal }: AcquireRequest): P
         case "refused":
           throw event.error;
         case "ended":
-          throw new UnavailableError(`the sidecar granted no lease: ${event.detail}`, "no_sidecar");
+          throw new UnavailableError(
+            `the sidecar did not grant a lease: ${event.detail}`,
+            "no_sidecar",
+          );
         case undefined:
           await new Promise<void>((resolve) => {
             stream.onEvents = resolve;

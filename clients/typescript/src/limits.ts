@@ -16,13 +16,13 @@ const MAX_KEEP_WITHOUT_OCCURRENCE_MS = 30 * 86_400_000;
 export function checkRequest(request: AcquireRequest): void {
   request.keys.forEach(checkKey);
   if (request.keys.length > MAX_KEYS) {
-    throw invalid(`a lease has at most ${MAX_KEYS} keys, but got ${request.keys.length}`);
+    throw invalid(`a lease can have at most ${MAX_KEYS} keys, but got ${request.keys.length}`);
   }
 
   checkRange("ttlMs", request.ttlMs, MIN_TTL_MS, MAX_DURATION_MS);
   checkRange("maxHoldMs", request.maxHoldMs, MIN_TTL_MS, MAX_DURATION_MS);
   if (request.shared && request.minHoldMs !== undefined) {
-    throw invalid("minHoldMs needs an exclusive lease; remove it or shared");
+    throw invalid("minHoldMs requires an exclusive lease; remove either it or shared");
   }
   if (request.isOnce) {
     checkRun(request);
@@ -47,8 +47,8 @@ export function checkKey(key: string): void {
     hasDotSegment
   ) {
     throw new InvalidError(
-      `the key ${inspect(key)} is refused: a key has 1 to ${MAX_KEY_BYTES} bytes, no control ` +
-        "characters, and no segment . or ..",
+      `the key ${inspect(key)} is invalid: a key must have 1 to ${MAX_KEY_BYTES} bytes, ` +
+        "no control characters, and no . or .. segment",
       "invalid_key",
     );
   }
@@ -57,7 +57,7 @@ export function checkKey(key: string): void {
 function checkPermits({ keys, shared }: AcquireRequest, permits: number): void {
   checkRange("permits", permits, 1, MAX_PERMITS);
   if (shared || keys.length > 1) {
-    throw invalid("permits needs an exclusive lease of one key");
+    throw invalid("permits requires an exclusive lease on a single key");
   }
 
   // The gate, for which the sidecar's waiters queue, has a longer key than any permit.
@@ -68,10 +68,10 @@ function checkPermits({ keys, shared }: AcquireRequest, permits: number): void {
 
 function checkRun({ occurrence, keepMs }: AcquireRequest): void {
   if (occurrence === undefined && keepMs === undefined) {
-    throw invalid("keepMs is required without an occurrence");
+    throw invalid("keepMs is required if no occurrence is given");
   }
   if (occurrence === "" || Buffer.byteLength(occurrence ?? "") > MAX_OCCURRENCE_BYTES) {
-    throw invalid(`occurrence must have 1 to ${MAX_OCCURRENCE_BYTES} bytes, or be left out`);
+    throw invalid(`occurrence must have 1 to ${MAX_OCCURRENCE_BYTES} bytes, or be omitted`);
   }
   checkRange("keepMs", keepMs, 1, occurrence ? MAX_KEEP_MS : MAX_KEEP_WITHOUT_OCCURRENCE_MS);
 }

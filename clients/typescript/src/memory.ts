@@ -236,6 +236,6 @@ export class MemoryStream extends Stream {
 }
 
 function failure(): UnavailableError {
-  const message = "the test double fails until recover() is called";
+  const message = "simulated outage in the test double; call recover() to end it";
   return new UnavailableError(message, "backend_unavailable");
 }

@@ -39,7 +39,7 @@ export function buildRequest(
   const names: readonly unknown[] = Array.isArray(key) && !isOnce ? key : [key];
   const [first, ...others] = new Set(names.map((name) => toText("a key", name, "invalid_key")));
   if (first === undefined) {
-    throw new InvalidError("the list of keys is empty; give at least one key", "invalid_key");
+    throw new InvalidError("the list of keys is empty; pass at least one key", "invalid_key");
   }
 
   return {

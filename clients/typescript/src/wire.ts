@@ -99,7 +99,7 @@ export function decodeEvent(
     }
   } catch {
     // The parser's error would quote the data, which may contain the lease id.
-    return disconnected(`the event ${name} is malformed`);
+    return disconnected(`malformed ${name} event`);
   }
 }
 
@@ -129,7 +129,7 @@ function decodeDeadline(event: Fields): Instant {
 export function decodeError(status: number, body: string): Error {
   const problem = parseProblem(body);
   const code = problem.code ?? `http_${status}`;
-  const detail = problem.detail ?? `the response has the status ${status}`;
+  const detail = problem.detail ?? `unexpected HTTP status ${status}`;
 
   if (code === "already_done") {
     return new AlreadyDoneError(detail);

@@ -147,8 +147,8 @@ test("lead reports its own loss, but ends with that of another lock", async () =
   };
 
   const leader = locks.lead("k", serve, { onError: (error) => reported.push(error.message) });
-  await assert.rejects(leader, /the lock on other is lost/);
-  assert.match(reported.join("\n"), /^the lock on k is lost.*$/);
+  await assert.rejects(leader, /the lock on other was lost/);
+  assert.match(reported.join("\n"), /^the lock on k was lost.*$/);
 });
 
 test("reset loses the leases, and forgets holds, marks and failures", async () => {

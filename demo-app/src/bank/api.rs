@@ -116,7 +116,7 @@ pub(super) async fn create_unnamed_order(
     JsonBody(body): JsonBody<OrderFields>,
 ) -> Result<Response, BankError> {
     if body.status.is_some() {
-        let message = "status: name the order in the path, or leave it out";
+        let message = "status: requires an order ID in the path; add one, or omit status";
         return Err(BankError::Invalid(message.to_owned()));
     }
 
@@ -153,7 +153,7 @@ pub(super) async fn change_order(
     JsonBody(body): JsonBody<OrderFields>,
 ) -> JsonResult<WriteReceipt> {
     if body.user_id.is_some() || body.amount.is_some() {
-        let message = "userId and amount cannot be changed; write only status";
+        let message = "userId and amount cannot be changed; send only status";
         return Err(BankError::Invalid(message.to_owned()));
     }
 

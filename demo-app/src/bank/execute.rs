@@ -225,7 +225,7 @@ impl Bank {
             }
 
             let keys = lock_keys(&operation.rows).join(" ");
-            tracing::info!(instance = %self.replica, keys, tries, "changed by another since the read; trying again");
+            tracing::info!(instance = %self.replica, keys, tries, "modified concurrently since the read; retrying");
             tries += 1;
             // The simulated delay applies only to the first attempt.
             delay = Duration::ZERO;
@@ -284,7 +284,7 @@ impl Bank {
     /// Sleeps for the duration of `X-Simulate-Delay`, as if the process had been stopped.
     async fn simulate_delay(&self, delay: Duration) {
         if !delay.is_zero() {
-            tracing::info!(instance = %self.replica, ?delay, "stopped before the write");
+            tracing::info!(instance = %self.replica, ?delay, "pausing before the write");
             self.delayed.fetch_add(1, Ordering::Relaxed);
             tokio::time::sleep(delay).await;
             self.delayed.fetch_sub(1, Ordering::Relaxed);

@@ -33,7 +33,7 @@ impl<S: Send + Sync, T: DeserializeOwned> FromRequest<S> for JsonBody<T> {
         let json = match body.trim_ascii() {
             [] => b"{}".as_slice(),
             // serde would take the items of an array for the fields.
-            [b'[', ..] => return Err(BankError::Invalid("write a JSON object".to_owned())),
+            [b'[', ..] => return Err(BankError::Invalid("expected a JSON object".to_owned())),
             json => json,
         };
 
@@ -64,7 +64,7 @@ impl TryFrom<Value> for Name {
         match value {
             Value::Number(number) if number.is_u64() => Ok(Self(number.to_string())),
             Value::String(name) if is_safe(&name) => Ok(Self(name)),
-            _ => Err("write a name with 1 to 64 of A-Z a-z 0-9 . _ -"),
+            _ => Err("expected a name of 1 to 64 characters from A-Z a-z 0-9 . _ -"),
         }
     }
 }
@@ -76,7 +76,7 @@ impl<S: Send + Sync> FromRequestParts<S> for Name {
         let path = Path::<String>::from_request_parts(parts, state).await;
         let Path(name) = path.map_err(|error| BankError::Invalid(error.body_text()))?;
         Self::try_from(Value::String(name))
-            .map_err(|error| BankError::Invalid(format!("the path: {error}")))
+            .map_err(|error| BankError::Invalid(format!("invalid path: {error}")))
     }
 }
 
@@ -91,9 +91,7 @@ impl<const MIN: i64> TryFrom<Value> for Units<MIN> {
     fn try_from(value: Value) -> Result<Self, String> {
         match value.as_i64() {
             Some(units) if (MIN..=MAX_AMOUNT).contains(&units) => Ok(Self(units)),
-            _ => Err(format!(
-                "write a whole number of units from {MIN} to {MAX_AMOUNT}"
-            )),
+            _ => Err(format!("expected an integer from {MIN} to {MAX_AMOUNT}")),
         }
     }
 }
@@ -111,7 +109,7 @@ impl TryFrom<String> for NewStatus {
         let names = TRANSITIONS.map(|(name, _)| name);
         found
             .map(Self)
-            .ok_or_else(|| format!("write one of {}", names.join(", ")))
+            .ok_or_else(|| format!("expected one of {}", names.join(", ")))
     }
 }
 
@@ -131,7 +129,7 @@ fn parse_caller_headers(headers: &HeaderMap) -> Result<CallerHeaders, BankError>
     let token = header("x-fence-token").map(|text| match text.parse() {
         Ok(token @ 1..=MAX_TOKEN) => Ok(token),
         _ => Err(format!(
-            "X-Fence-Token: write a whole number from 1 to {MAX_TOKEN}"
+            "X-Fence-Token: expected an integer from 1 to {MAX_TOKEN}"
         )),
     });
 
@@ -140,7 +138,8 @@ fn parse_caller_headers(headers: &HeaderMap) -> Result<CallerHeaders, BankError>
         match milliseconds.or_else(|_| parse_duration(text)) {
             Ok(delay) if delay <= MAX_DELAY => Ok(delay),
             _ => Err(format!(
-                "X-Simulate-Delay: write a duration like 5s, or a number of milliseconds; at most {MAX_DELAY:?}"
+                "X-Simulate-Delay: expected a duration such as 5s or a number of milliseconds, up \
+                 to {MAX_DELAY:?}"
             )),
         }
     });

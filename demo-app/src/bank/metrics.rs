@@ -23,11 +23,11 @@ pub(super) fn render(
     let expected = Gauge::new("bank_expected_balance", help)?;
     expected.set(totals.expected);
 
-    let help = "Acknowledged deductions that no balance shows";
+    let help = "Total number of acknowledged deductions that are missing from the balances";
     let lost = Counter::new("bank_lost_updates_total", help)?;
     lost.inc_by(totals.lost_updates);
 
-    let help = "Deductions and payments by lock mode and result";
+    let help = "Total number of deductions and payments, by lock mode and result";
     let counts = IntCounterVec::new(
         Opts::new("bank_deductions_total", help),
         &["mode", "result"],

@@ -60,7 +60,7 @@ impl BankOperation {
             amount = order.amount;
             if self.amount.is_some_and(|requested| requested != amount) {
                 let message =
-                    format!("amount: the order costs {amount}; write that, or leave it out");
+                    format!("amount: the order costs {amount}; send that amount, or omit it");
                 return Err(BankError::Invalid(message));
             }
         }

@@ -25,16 +25,16 @@ pub enum OnOff {
 #[command(after_help = "\
 EXAMPLES
   pawl-demo bank --port 3000                                 # no lock: loses money under load
-  USE_REDIS_LOCK=true pawl-demo bank --port 3000             # does not; starts a pawl-sidecar of its own on REDIS_URL
-  PAWL_URL=http://127.0.0.1:4600 pawl-demo bank --port 3000  # locks by a sidecar that runs already
+  USE_REDIS_LOCK=true pawl-demo bank --port 3000             # with a lock: starts its own pawl-sidecar on REDIS_URL
+  PAWL_URL=http://127.0.0.1:4600 pawl-demo bank --port 3000  # with a lock: uses a running sidecar
   pawl-demo bank --store postgres://bank@db/bank             # password in PGPASSWORD
 
   curl -X POST localhost:3000/api/balance/init -d '{\"amount\":1000}'
   curl -X POST localhost:3000/api/payment -d '{\"amount\":100}'
   curl localhost:3000/api/balance
 
-Banks that are started in one folder share their books. Open the address in a browser to see replicas, balances and lost
-updates live. docs/demos.md has ten demos to copy.")]
+Banks started in the same directory share a database. Open the address in a browser to see replicas, balances and lost
+updates live. docs/demos.md has ten demos to try.")]
 pub struct BankOptions {
     /// The address to listen on; port 0 selects a free port
     #[arg(
@@ -83,8 +83,8 @@ pub struct BankOptions {
     pub lock_mode: Option<LockMode>,
 
     /// Whether a write carries a fencing token, and is refused if the store has seen a higher one.
-    /// The token comes from the lock, or from the store in the lock mode `none`. Default: on in the
-    /// lock mode `sidecar`, else off
+    /// The token comes from the lock, or from the store in the `none` lock mode. Default: on in the
+    /// `sidecar` lock mode, otherwise off
     #[arg(long, env = "FENCING", value_enum)]
     pub fencing: Option<OnOff>,
 
@@ -93,7 +93,7 @@ pub struct BankOptions {
           default_missing_value = "true", value_name = "true|false")]
     pub use_fenced_tokens: Option<bool>,
 
-    /// Where locks come from in the lock mode sidecar
+    /// Where locks come from in the `sidecar` lock mode
     #[command(flatten)]
     pub locks: locks::LockOptions,
 
@@ -165,7 +165,8 @@ impl BankOptions {
                     .all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'_')
         };
         if !is_identifier(&self.schema) {
-            let message = "--schema: write up to 63 of a-z, 0-9 and _, a letter first";
+            let message = "--schema: expected up to 63 characters from a-z, 0-9 and _, \
+                           starting with a letter";
             return Err(CommandError::Usage(message.to_owned()));
         }
 

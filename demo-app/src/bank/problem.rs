@@ -30,7 +30,7 @@ pub(super) enum BankError {
     #[error("not found")]
     NoRoute,
     /// The path exists, but not with this method.
-    #[error("use one of the methods in the header Allow")]
+    #[error("method not allowed; see the Allow header")]
     MethodNotAllowed,
     /// An order with this id already exists.
     #[error("the order {0} already exists")]
@@ -46,7 +46,7 @@ pub(super) enum BankError {
         to: &'static str,
     },
     /// In the `optimistic` lock mode, other requests changed the rows during every attempt.
-    #[error("other requests changed it during each of {tries} attempts")]
+    #[error("gave up after {tries} attempts because of concurrent updates")]
     Contended { tries: u32 },
     /// The lease expired before the write, and the bank noticed in time to skip the write.
     #[error("the lock was lost before the write; nothing was written")]

@@ -69,8 +69,8 @@ impl ReplicaGroup {
         think_time: Duration,
         addresses: &[Option<SocketAddr>],
     ) -> Result<Self, CommandError> {
-        let path =
-            std::env::current_exe().map_err(command_error("the program cannot find itself"))?;
+        let path = std::env::current_exe()
+            .map_err(command_error("cannot find the path of this executable"))?;
         let sidecars = env.sidecars.urls.iter().cycle();
 
         let mut replicas = Vec::new();
@@ -80,7 +80,7 @@ impl ReplicaGroup {
             let name = format!("{}-{number}", mode.name());
             let client = HttpClient::new(&format!("http://{address}"));
             replicas.push(ReplicaClient(
-                client.map_err(command_error("the bank's address"))?,
+                client.map_err(command_error("invalid bank address"))?,
             ));
 
             programs.push(ProcessSpec {

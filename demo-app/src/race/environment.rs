@@ -51,7 +51,8 @@ impl<'a> RaceEnvironment<'a> {
         remove_logs(&log_dir);
         std::fs::create_dir_all(&log_dir).map_err(command_error(log_dir.display()))?;
 
-        let scratch_dir = ScratchDir::new().map_err(command_error("no temporary directory"))?;
+        let scratch_dir =
+            ScratchDir::new().map_err(command_error("cannot create a temporary directory"))?;
         let sqlite_path = scratch_dir.path().join("bank.db").display().to_string();
 
         let policy = PolicyConfig {
@@ -99,7 +100,7 @@ impl<'a> RaceEnvironment<'a> {
         for (index, url) in self.sidecars.urls.iter().enumerate() {
             let client = Client::builder().url(url).policy(POLICY_NAME);
             let client = client.retry_for(Duration::ZERO).build();
-            let client = client.map_err(command_error("the sidecar's address"))?;
+            let client = client.map_err(command_error("invalid sidecar address"))?;
             let probe = async || -> Result<(), LockError> {
                 let lock = client.lock(format!("probe/{index}"));
                 Ok(lock.wait(Duration::from_secs(1)).await?.release().await?)
@@ -108,7 +109,7 @@ impl<'a> RaceEnvironment<'a> {
             while let Err(error) = probe().await {
                 let is_permanent = matches!(error, LockError::Invalid { .. });
                 if is_permanent || started_at.elapsed() > FIRST_LOCK_TIMEOUT {
-                    return Err(error).map_err(command_error("the backend cannot be used"));
+                    return Err(error).map_err(command_error("cannot use the backend"));
                 }
                 if !std::mem::replace(&mut has_printed_notice, true) {
                     let timeout = FIRST_LOCK_TIMEOUT;

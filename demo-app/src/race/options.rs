@@ -17,11 +17,11 @@ EXAMPLES
   pawl-demo race --backend redis://localhost:6379
   pawl-demo race --backend redlock:localhost:6379,localhost:6380,localhost:6381
   pawl-demo race --backend postgres://me@localhost/app    # advisory locks; ?mode=Row for rows
-  pawl-demo race --serve                                  # and leave the live page up
+  pawl-demo race --serve                                  # keep serving the live page afterwards
 
-Prints a table, and writes race.json, race.svg and the children's logs into --out.
-Exits 1 when a lock mode lost an update, and also when the unlocked mode did not lose one.
---backend is passed on to the sidecars. Put a URL with a password into the variable BACKEND.
+Prints a table, and writes race.json, race.svg and the logs of the child processes into --out.
+Exits with 1 if an update is lost under a lock, or if none is lost without a lock.
+--backend is passed on to the sidecars. Pass a URL with a password in the BACKEND environment variable.
 docs/demos.md shows crashes, late writes, queues and a Redlock that loses nodes.")]
 pub struct RaceOptions {
     /// Where locks are stored: memory, redis://…, redlock:A,B,C, sentinel:NAME@A,B,C,

@@ -178,7 +178,7 @@ fn check_round(
     let mut failures = Vec::new();
     if lost > 0 || balance != expected {
         failures.push(format!(
-            "{lost} updates were lost; the balance is {balance} and not {expected}"
+            "{lost} updates were lost; the balance is {balance} instead of {expected}"
         ));
     }
     if expected < 0 {
@@ -189,7 +189,7 @@ fn check_round(
     }
     if overlaps > 0 {
         failures.push(format!(
-            "{overlaps} times two replicas relied on the lock at once"
+            "two replicas held the lock at the same time in {overlaps} cases"
         ));
     }
     if stored != applied && unknown == 0 {
@@ -199,7 +199,7 @@ fn check_round(
     }
     if applied + unknown < possible {
         failures.push(format!(
-            "only {applied} of {possible} deductions were done; refused: {refusals:?}"
+            "only {applied} of {possible} deductions succeeded; refused: {refusals:?}"
         ));
     }
 
@@ -271,7 +271,7 @@ mod tests {
             (
                 account(900, 800, 2, 0),
                 applied_with_lock(20, 30),
-                "900 and not 800",
+                "900 instead of 800",
             ),
             (
                 account(-100, -100, 2, 0),
@@ -281,7 +281,7 @@ mod tests {
             (
                 account(800, 800, 2, 0),
                 applied_with_lock(19, 30),
-                "the lock at once",
+                "the lock at the same time",
             ),
             (
                 account(900, 900, 1, 0),

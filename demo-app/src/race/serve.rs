@@ -28,7 +28,8 @@ pub(super) fn check_address(address: SocketAddr) -> Result<SocketAddr, CommandEr
     let bound = TcpListener::bind(address).and_then(|probe| probe.local_addr());
     bound.map_err(|error| {
         CommandError::Failed(format!(
-            "the page cannot be served on {address}: {error}; name another address with --serve=IP:PORT"
+            "cannot serve the page on {address}: {error}; choose another address with \
+             --serve=IP:PORT"
         ))
     })
 }

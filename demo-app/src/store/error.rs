@@ -6,13 +6,11 @@
 pub enum StoreError {
     /// The store's URL is invalid. The message does not repeat the URL, because it may contain a
     /// password.
-    #[error(
-        "this is not a store; write a file's path, sqlite:PATH or postgres://USER@HOST/DATABASE"
-    )]
+    #[error("invalid store; expected a file path, sqlite:PATH or postgres://USER@HOST/DATABASE")]
     InvalidUrl,
     /// The server is not running, refused the connection, or closed it. The message does not
     /// contain the password.
-    #[error("the store cannot be reached: {0}")]
+    #[error("cannot reach the store: {0}")]
     Unreachable(String),
     /// The connection was lost during the commit, so it is unknown whether the transaction was
     /// committed.
@@ -25,10 +23,12 @@ pub enum StoreError {
     #[error("the amount would overflow the account")]
     Overflow,
     /// The certificates in the CA file are invalid.
-    #[error("the CA file cannot be used: {0}")]
+    #[error("cannot use the CA file: {0}")]
     CaFile(String),
     /// The fence refused the write.
-    #[error("the fencing token {token} is stale: {highest} was seen before; nothing was written")]
+    #[error(
+        "the fencing token {token} is stale: {highest} has already been used; nothing was written"
+    )]
     StaleToken {
         /// The token that the write carried.
         token: i64,
@@ -36,10 +36,10 @@ pub enum StoreError {
         highest: i64,
     },
     /// Another request changed the row or reset the account between the read and the write.
-    #[error("another request changed it after it was read; nothing was written")]
+    #[error("another request modified the row after it was read; nothing was written")]
     ConcurrentChange,
     /// A row does not have the expected columns.
-    #[error("a table has other columns than the bank's: {0}")]
+    #[error("a table has unexpected columns: {0}")]
     UnexpectedColumns(#[from] serde_json::Error),
     /// The database rejected a statement.
     #[error("{0}")]

@@ -30,11 +30,13 @@ pub struct ChildOptions {
 pub fn run(options: &ChildOptions) -> Result<(), CommandError> {
     #[cfg(target_os = "linux")]
     rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::KILL))
-        .map_err(command_error("cannot be tied to the parent"))?;
+        .map_err(command_error("cannot set the parent-death signal"))?;
 
     // If the parent exited before the signal was set, the kernel would never kill this process.
     if getppid() != Pid::from_raw(options.parent) {
-        return Err(CommandError::Failed("the parent has ended".to_owned()));
+        return Err(CommandError::Failed(
+            "the parent process has exited".to_owned(),
+        ));
     }
 
     let error = Command::new(&options.program).args(&options.command).exec();

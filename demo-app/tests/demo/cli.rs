@@ -41,10 +41,10 @@ async fn every_command_has_help() {
                 "--backend",
                 "redlock:",
                 "--serve",
-                "Exits 1 when a lock mode lost an update",
+                "Exits with 1 if an update is lost under a lock",
             ],
         ),
-        (&["load", "--help"], &["--rate", "--for", "due"]),
+        (&["load", "--help"], &["--rate", "--for", "scheduled"]),
         (&["hold", "--help"], &["--retries", "REDIS_URL"]),
     ] {
         let (code, out, err) = run_demo(command).await;
@@ -72,14 +72,14 @@ async fn invalid_usage_exits_with_64_and_says_why() {
         (&[][..], "Usage"),
         (&["rob"], "unrecognized subcommand"),
         (&["bank", "--lock-mode", "maybe"], "optimistic"),
-        (&["bank", "--think", "20"], "write it like 250ms"),
+        (&["bank", "--think", "20"], "use a value such as 250ms"),
         (
             &["bank", "--sidecar", "localhost"],
-            "--sidecar: `localhost` is not an address",
+            "--sidecar: `localhost` is not a valid address",
         ),
         (
             &["bank", "--lock-mode", "sidecar", "--policy", "a/b"],
-            "is not the name of a policy",
+            "is not a valid policy name",
         ),
         (
             &["bank", "--use-redis-lock", "--redis-url", "a:1,b:1"],
@@ -87,20 +87,23 @@ async fn invalid_usage_exits_with_64_and_says_why() {
         ),
         (
             &["bank", "--use-redis-lock", "--sidecar-bin", "/nowhere"],
-            "there is no pawl-sidecar",
+            "cannot find pawl-sidecar",
         ),
-        (&["bank", "--use-redis-lock=maybe"], "write true or false"),
+        (
+            &["bank", "--use-redis-lock=maybe"],
+            "expected true or false",
+        ),
         (
             &["bank", "--store", "postgres://x", "--schema", "A;"],
             "--schema",
         ),
         (
             &["bank", "--lock-mode", "none", "--store", "mysql://x"],
-            "this is not a store",
+            "invalid store",
         ),
         (
             &["race", "--out", out, "--backend", "mysql://u:hidden@h"],
-            "not the URL of a backend; write memory",
+            "unrecognized backend URL; expected memory",
         ),
         (
             &[
@@ -132,7 +135,7 @@ async fn invalid_usage_exits_with_64_and_says_why() {
             ],
             "cargo build --release -p pawl-sidecar",
         ),
-        (&["load", "--url", "https://bank"], "is not an address"),
+        (&["load", "--url", "https://bank"], "is not a valid address"),
         (&["load", "--rate", "0"], "0 is not in 1..=100000"),
     ] {
         let mut command = demo_command(arguments);
@@ -181,7 +184,7 @@ async fn a_port_in_use_is_reported_as_such() {
 
     assert_eq!(code, 1);
     assert!(
-        err.contains("Address already in use (os error 98); name another address with --serve="),
+        err.contains("Address already in use (os error 98); choose another address with --serve="),
         "{err}"
     );
 }
@@ -204,7 +207,7 @@ async fn a_sidecar_that_exits_is_reported_with_the_tail_of_its_log() {
 
     assert_eq!(code, 1);
     for expected in [
-        "sidecar 1 did not start: it ended: exit status: 3",
+        "sidecar 1 did not start: it exited (exit status: 3)",
         "policy accounts: no such backend",
         "sidecar-1.log",
     ] {

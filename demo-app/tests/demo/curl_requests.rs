@@ -293,7 +293,7 @@ async fn the_log_has_the_lock_mode_and_each_read_and_write() {
 
     let log = std::fs::read_to_string(log).unwrap();
     for line in [
-        "nothing keeps two payments apart: set USE_REDIS_LOCK=true, PAWL_URL or LOCK_MODE",
+        "payments are not protected by a lock; set USE_REDIS_LOCK=true, PAWL_URL or LOCK_MODE",
         "INFO read instance=a account=1 balance=1000",
         "INFO wrote instance=a account=1 was=1000 balance=900",
     ] {

@@ -177,10 +177,10 @@ async fn errors_name_the_field() {
 
     for (body, expected) in [
         (r#"{"amount":1,"amount":2}"#, "duplicate field `amount`"),
-        (r#"{"amount":"100"}"#, "amount: write a whole number"),
+        (r#"{"amount":"100"}"#, "amount: expected an integer"),
         (r#"{"amount":1000000000001}"#, "from 1 to 1000000000000"),
-        (r#"{"userId":-1}"#, "userId: write"),
-        (r#"{"status":"lost"}"#, "status: write one of pending, "),
+        (r#"{"userId":-1}"#, "userId: expected a name"),
+        (r#"{"status":"lost"}"#, "status: expected one of pending, "),
         ("[1,1,null]", "a JSON object"),
         ("{} {}", "trailing characters"),
     ] {

@@ -134,12 +134,12 @@ async fn errors_are_counted_by_kind_and_a_run_without_success_fails() {
     let (code, stderr, report) = run_load(&bank.url, &["--rate", "20", "--for", "500ms"]).await;
     assert_eq!(code, 1);
     assert_eq!(report["errors"], json!({"503 lock_unavailable": 10}));
-    assert!(stderr.contains("not one operation was done"), "{stderr}");
+    assert!(stderr.contains("no operation succeeded"), "{stderr}");
 
     let (code, stderr, _) = run_load("http://127.0.0.1:1", &["--for", "1s"]).await;
     assert_eq!(code, 1);
     assert!(
-        stderr.contains("the bank cannot be reached: cannot connect to http://127.0.0.1:1"),
+        stderr.contains("cannot reach the bank: cannot connect to http://127.0.0.1:1"),
         "{stderr}"
     );
 }
@@ -163,5 +163,5 @@ async fn load_waits_for_a_bank_that_starts_late() {
 
     assert_eq!(code, 0, "{stderr}");
     assert_eq!(report["done"], 10, "{stderr}");
-    assert!(stderr.contains("trying again"), "{stderr}");
+    assert!(stderr.contains("retrying"), "{stderr}");
 }

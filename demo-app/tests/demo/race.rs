@@ -152,7 +152,7 @@ async fn a_broken_lock_fails_the_race_and_the_output_names_the_mode() {
 
     // The broken lock can show up in two ways: as concurrent holders, or as stale writes that
     // fencing rejected to protect the money.
-    let names_cause = failures.contains("the lock at once") || failures.contains("stale");
+    let names_cause = failures.contains("the lock at the same time") || failures.contains("stale");
     assert!(failures.contains("\n  Pawl, ") && names_cause, "{printed}");
     assert!(
         !failures.contains("Row lock") && !failures.contains("Optimistic"),

@@ -459,7 +459,7 @@ pub(super) fn existing_leases_survive_policy_changes(kube: &KubeCluster) {
     );
     assert_eq!(held["ttlMs"], 30_000, "{held}");
     kube.run(&["delete", "lockpolicy", "-n", namespace, "first"]);
-    kube.wait_until("new locks are refused", TIMEOUT_SECS, || {
+    kube.wait_until("rejecting new locks", TIMEOUT_SECS, || {
         let refused = acquire(kube, namespace, "app", "first/other", &json!({}));
         refused["status"].as_u64().filter(|status| *status >= 400)
     });

@@ -159,7 +159,10 @@ pub(super) fn renaming_the_secret_does_not_steal_the_mounted_one(kube: &KubeClus
     let rejection = victim
         .set_backend_as_tenant(&redis("db", "password"))
         .unwrap_err();
-    assert!(rejection.contains("right to get the Secret"), "{rejection}");
+    assert!(
+        rejection.contains("permission to get the Secret"),
+        "{rejection}"
+    );
 
     victim
         .set_backend_as_tenant(&redis("own", "password"))
@@ -169,7 +172,7 @@ pub(super) fn renaming_the_secret_does_not_steal_the_mounted_one(kube: &KubeClus
         let policy = kube.get(&["lockpolicy", "-n", victim.namespace, "jobs"]);
         policy["status"]
             .to_string()
-            .contains("restart pods")
+            .contains("restart any pods")
             .then_some(())
     });
 
@@ -195,7 +198,10 @@ pub(super) fn a_config_map_edit_does_not_rewrite_a_policy(kube: &KubeCluster) {
     forged["metadata"] = json!({"name": "pawl-policy-jobs"});
     for verb in ["replace", "create"] {
         let result = victim.kubectl_as_tenant(&[verb, "-f", "-"], &forged.to_string());
-        assert!(result.unwrap_err().contains("only the operator"), "{verb}");
+        assert!(
+            result.unwrap_err().contains("only the Pawl operator"),
+            "{verb}"
+        );
     }
 
     // The garbage collector still works: it removes a finalizer, an owner, and the ConfigMap.

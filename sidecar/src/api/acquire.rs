@@ -118,7 +118,8 @@ pub(super) fn start(
             )
         }
         (true, Some(_)) => Err(ApiError::InvalidParameter(
-            "an event stream has no Idempotency-Key: the lease lives as long as its connection",
+            "Idempotency-Key cannot be used with an event stream, because the lease ends with the \
+             connection",
         )),
     }
 }
@@ -141,7 +142,7 @@ fn parse_body(request: &Request<'_>, verb: ApiVerb) -> Result<AcquireBody, BodyE
 /// Fails for a field that would have no effect without an event stream.
 fn check_stream_fields(body: &AcquireBody, is_attached: bool) -> Result<(), BodyError> {
     let needs_stream = |field| {
-        let problem = "needs the header Accept: text/event-stream";
+        let problem = "requires the header Accept: text/event-stream";
         Err(BodyError::invalid(field, problem))
     };
 

@@ -45,14 +45,14 @@ impl ApiState {
         let header = authorization.map(|bytes| str::from_utf8(bytes).unwrap_or_default());
 
         let problem = match header.map(|header| header.split_once(' ')) {
-            None => "the request has no Authorization: Bearer",
+            None => "the Authorization header is missing; send a bearer token",
             Some(Some((scheme, presented))) if scheme.eq_ignore_ascii_case("bearer") => {
                 if token.matches(presented.trim_start_matches(' ')) {
                     return Ok(());
                 }
                 "the bearer token does not match"
             }
-            Some(_) => "the Authorization is not a bearer token",
+            Some(_) => "the Authorization header does not contain a bearer token",
         };
         Err(ApiError::Unauthorized(problem))
     }

@@ -20,20 +20,20 @@ pub enum BodyError {
     #[error("{0}")]
     NotJson(String),
     /// The body is valid JSON, but not an object.
-    #[error("the body is not a JSON object; write for example {{}}")]
+    #[error("the body must be a JSON object, such as {{}}")]
     NotAnObject,
     /// The body has a field, but the verb accepts none.
-    #[error("this call takes no body")]
+    #[error("this endpoint does not accept a request body")]
     UnexpectedBody,
     /// The body has a field that the verb does not accept. Holds its name and the message.
     #[error("{1}")]
     UnknownField(String, String),
     /// A field appears twice.
-    #[error("{0:?} is given twice")]
+    #[error("duplicate field {0:?}")]
     DuplicateField(String),
     /// A field is missing or has an invalid value. Holds the field's name and a phrase that follows
     /// it in the message, such as "is missing".
-    #[error("{0} {1}; write for example {example}", example = example(.0))]
+    #[error("{0} {1}; for example, use {example}", example = example(.0))]
     InvalidField(String, String),
 }
 
@@ -73,7 +73,7 @@ pub(super) fn parse_without<T: DeserializeOwned + Default>(
         Ok(Value::Object(fields)) => {
             for &ForeignField { name, call } in excluded {
                 if fields.contains_key(name) {
-                    let message = format!("{name} is a field only of {call}");
+                    let message = format!("{name} is only valid for {call}");
                     return Err(BodyError::UnknownField(name.to_owned(), message));
                 }
             }
@@ -85,7 +85,7 @@ pub(super) fn parse_without<T: DeserializeOwned + Default>(
         Ok(Value::Null) => Ok(T::default()),
         Ok(_) => Err(BodyError::NotAnObject),
         Err(error) if str::from_utf8(bytes).is_err() => Err(BodyError::NotJson(format!(
-            "the body is not UTF-8 ({error}); encode it as UTF-8, whatever its charset says"
+            "the body is not valid UTF-8 ({error}); other charsets are not supported"
         ))),
         Err(error) => Err(BodyError::NotJson(error.to_string())),
     }
@@ -131,7 +131,7 @@ impl BodyError {
             }
             Self::UnknownField(field.to_owned(), message)
         } else {
-            Self::invalid(field, format!("is refused: {message}"))
+            Self::invalid(field, format!("is invalid: {message}"))
         }
     }
 }

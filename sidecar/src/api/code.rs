@@ -44,41 +44,41 @@ impl Code {
 
 codes! {
     /// The request is malformed or ambiguous.
-    MalformedRequest = BAD_REQUEST "malformed_request" "The request is not well-formed",
+    MalformedRequest = BAD_REQUEST "malformed_request" "The request is malformed",
     /// The body is not valid JSON.
-    InvalidJson = BAD_REQUEST "invalid_json" "The body is not JSON",
+    InvalidJson = BAD_REQUEST "invalid_json" "The body is not valid JSON",
     /// The key in the path is invalid.
-    InvalidKey = BAD_REQUEST "invalid_key" "The key in the path is not a key",
+    InvalidKey = BAD_REQUEST "invalid_key" "The key in the path is invalid",
     /// A query parameter or a header is invalid.
-    InvalidParameter = BAD_REQUEST "invalid_parameter" "A query parameter or a header is not understood",
+    InvalidParameter = BAD_REQUEST "invalid_parameter" "A query parameter or header is invalid",
     /// The policy requires the pod's bearer token, which is missing or wrong.
     Unauthorized = UNAUTHORIZED "unauthorized" "The policy requires the pod's bearer token",
     /// The request comes from a browser.
-    BrowserRefused = FORBIDDEN "browser_refused" "Web pages have no access to locks",
+    BrowserRefused = FORBIDDEN "browser_refused" "Requests from browsers are not allowed",
     /// No pattern in the policy's `keys.allow` matches the key.
     KeyNotAllowed = FORBIDDEN "key_not_allowed" "The policy does not allow this key",
     /// The path matches no route.
-    UnknownPath = NOT_FOUND "unknown_path" "There is nothing at this path",
+    UnknownPath = NOT_FOUND "unknown_path" "The path was not found",
     /// The sidecar has no policy with this name.
-    UnknownPolicy = NOT_FOUND "unknown_policy" "There is no such policy in this sidecar",
+    UnknownPolicy = NOT_FOUND "unknown_policy" "The policy was not found in this sidecar",
     /// The path uses `-` as the policy name, but the sidecar does not have exactly one policy.
-    AmbiguousPolicy = NOT_FOUND "ambiguous_policy" "- stands for the only policy, and there is not exactly one",
+    AmbiguousPolicy = NOT_FOUND "ambiguous_policy" "A policy name is required unless the sidecar has exactly one policy",
     /// The lease does not exist, or it ended too long ago to be remembered.
-    UnknownLease = NOT_FOUND "unknown_lease" "The lease is unknown here: rely on it until the last expiry that you received, then acquire again",
+    UnknownLease = NOT_FOUND "unknown_lease" "The lease was not found: rely on it until the last expiry that you received, then acquire again",
     /// A lease was to be broken, but none of this sidecar holds the key.
-    NoLease = NOT_FOUND "no_lease" "No lease of this sidecar holds the key",
+    NoLease = NOT_FOUND "no_lease" "This sidecar has no lease on the key",
     /// The path exists, but does not allow this method.
-    MethodNotAllowed = METHOD_NOT_ALLOWED "method_not_allowed" "The path does not have this method",
+    MethodNotAllowed = METHOD_NOT_ALLOWED "method_not_allowed" "The method is not allowed for this path",
     /// The request took too long to arrive.
-    RequestTimeout = REQUEST_TIMEOUT "request_timeout" "The request took too long to arrive",
+    RequestTimeout = REQUEST_TIMEOUT "request_timeout" "Timed out reading the request",
     /// A lease was to be broken, but the key is held with another token.
-    OtherLease = CONFLICT "other_lease" "The key is held with another token",
+    OtherLease = CONFLICT "other_lease" "The key is held with a different token",
     /// The key's mark lists the occurrence of the `once` run.
-    AlreadyDone = CONFLICT "already_done" "This run is done",
+    AlreadyDone = CONFLICT "already_done" "This run has already completed",
     /// The lease ended without being released.
-    LeaseLost = GONE "lease_lost" "The lease is lost: stop the work that it protects",
+    LeaseLost = GONE "lease_lost" "The lease was lost: stop the work that it protects",
     /// The lease has already been released.
-    LeaseReleased = GONE "lease_released" "The lease was released before",
+    LeaseReleased = GONE "lease_released" "The lease has already been released",
     /// The body is larger than 32 KiB.
     BodyTooLarge = PAYLOAD_TOO_LARGE "body_too_large" "The body is too large",
     /// The request target is longer than 8 KiB.
@@ -86,41 +86,41 @@ codes! {
     /// The body is not declared as JSON.
     UnsupportedMediaType = UNSUPPORTED_MEDIA_TYPE "unsupported_media_type" "The body is not application/json",
     /// The `Expect` header has an unsupported value.
-    ExpectationFailed = EXPECTATION_FAILED "expectation_failed" "The expectation cannot be met",
+    ExpectationFailed = EXPECTATION_FAILED "expectation_failed" "The Expect header is not supported",
     /// The `Host` header names another server.
-    Misdirected = MISDIRECTED_REQUEST "misdirected_request" "The request is meant for another server",
+    Misdirected = MISDIRECTED_REQUEST "misdirected_request" "The Host header is not allowed",
     /// A body field has an invalid value.
-    InvalidField = UNPROCESSABLE_ENTITY "invalid_field" "A field of the body has a value that is refused",
+    InvalidField = UNPROCESSABLE_ENTITY "invalid_field" "A field has an invalid value",
     /// The body has a field that the verb does not accept.
-    UnknownField = UNPROCESSABLE_ENTITY "unknown_field" "The body has a field that is not known",
+    UnknownField = UNPROCESSABLE_ENTITY "unknown_field" "The body has an unknown field",
     /// A field appears twice in the body.
-    DuplicateField = UNPROCESSABLE_ENTITY "duplicate_field" "The body has a field twice",
+    DuplicateField = UNPROCESSABLE_ENTITY "duplicate_field" "The body has a duplicate field",
     /// The `Idempotency-Key` was already used for a different request.
-    IdempotencyMismatch = UNPROCESSABLE_ENTITY "idempotency_mismatch" "The Idempotency-Key was used for another request",
+    IdempotencyMismatch = UNPROCESSABLE_ENTITY "idempotency_mismatch" "The Idempotency-Key was already used for a different request",
     /// The key is held, or closed for another reason, which the response names.
     Held = LOCKED "held" "The key is busy",
     /// A limit of the sidecar or of the policy has been reached.
-    LimitReached = TOO_MANY_REQUESTS "limit_reached" "A limit is reached",
+    LimitReached = TOO_MANY_REQUESTS "limit_reached" "A limit has been reached",
     /// The backend is unavailable, and the call did not take effect.
-    BackendUnavailable = SERVICE_UNAVAILABLE "backend_unavailable" "The backend cannot be used now",
+    BackendUnavailable = SERVICE_UNAVAILABLE "backend_unavailable" "The backend is unavailable",
     /// A backend call got no usable response, so it may or may not have taken effect.
-    BackendNoAnswer = SERVICE_UNAVAILABLE "backend_no_answer" "The backend did not respond: it is not known whether the call had its effect",
+    BackendNoAnswer = SERVICE_UNAVAILABLE "backend_no_answer" "The backend did not respond: the request may or may not have taken effect",
     /// The backend may have lost locks, and grants none until they have expired.
-    BackendRecovering = SERVICE_UNAVAILABLE "backend_recovering" "The backend pauses after a crash, a failover or a restore",
+    BackendRecovering = SERVICE_UNAVAILABLE "backend_recovering" "The backend is recovering from a crash, failover or restore",
     /// The backend is out of capacity.
-    BackendFull = SERVICE_UNAVAILABLE "backend_full" "The backend has no room for more",
+    BackendFull = SERVICE_UNAVAILABLE "backend_full" "The backend is out of capacity",
     /// The key's lock record has no room for another sidecar.
-    BackendRecordFull = SERVICE_UNAVAILABLE "backend_record_full" "Too many sidecars hold the key or wait for it",
+    BackendRecordFull = SERVICE_UNAVAILABLE "backend_record_full" "Too many sidecars are holding or waiting for the key",
     /// The backend's credentials, permissions or addresses are misconfigured.
-    BackendConfig = SERVICE_UNAVAILABLE "backend_config" "The backend's configuration is at fault",
+    BackendConfig = SERVICE_UNAVAILABLE "backend_config" "The backend is misconfigured",
     /// The TLS connection to the backend failed.
-    BackendTls = SERVICE_UNAVAILABLE "backend_tls" "The TLS connection to the backend is refused",
+    BackendTls = SERVICE_UNAVAILABLE "backend_tls" "The TLS connection to the backend failed",
     /// The backend is configured in a way that makes locks unsafe.
-    BackendUnsafe = SERVICE_UNAVAILABLE "backend_unsafe" "The backend's set-up makes locks unsafe",
+    BackendUnsafe = SERVICE_UNAVAILABLE "backend_unsafe" "The backend's configuration is unsafe for locks",
     /// A key was lost before its lease was delivered, or before its mark was removed.
     LostWhileAcquiring = SERVICE_UNAVAILABLE "lost_while_acquiring" "The lease was lost before it could be granted",
     /// The policy was refused, or is switching to another backend.
-    PolicyNotReady = SERVICE_UNAVAILABLE "policy_not_ready" "The policy cannot be served now",
+    PolicyNotReady = SERVICE_UNAVAILABLE "policy_not_ready" "The policy is not ready",
     /// The sidecar is shutting down.
     Draining = SERVICE_UNAVAILABLE "draining" "The sidecar is shutting down",
 }

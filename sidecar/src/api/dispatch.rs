@@ -52,7 +52,7 @@ fn call_handler(
 
     if !verb.has_query() && !request.query.is_empty() {
         return Err(ApiError::InvalidParameter(
-            "this call has no query parameters",
+            "this endpoint does not accept query parameters",
         ));
     }
     if !verb.has_body() {

@@ -154,7 +154,9 @@ fn occurrence<'de, D: Deserializer<'de>>(input: D) -> Result<Option<Occurrence>,
 fn reason<'de, D: Deserializer<'de>>(input: D) -> Result<Option<String>, D::Error> {
     parse_with(input, |text: String| match text.chars().count() {
         1..=MAX_REASON_CHARS => Ok(text),
-        _ => Err(format!("it must have 1 to {MAX_REASON_CHARS} characters")),
+        _ => Err(format!(
+            "it must be 1 to {MAX_REASON_CHARS} characters long"
+        )),
     })
 }
 
@@ -169,7 +171,7 @@ fn token<'de, D: Deserializer<'de>>(input: D) -> Result<Option<FencingToken>, D:
     let max = FencingToken::MAX.get();
     parse_with(input, |number| {
         FencingToken::try_new(integer_or_zero(number))
-            .map_err(|_| format!("it is not a whole number from {min} to {max}"))
+            .map_err(|_| format!("it must be an integer from {min} to {max}"))
     })
 }
 

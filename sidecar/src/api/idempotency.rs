@@ -64,7 +64,7 @@ impl<'a> IdempotencyKey<'a> {
                 Ok(Self { key, fingerprint })
             }
             _ => Err(ApiError::InvalidParameter(
-                "the Idempotency-Key is not 1 to 128 printable ASCII characters",
+                "the Idempotency-Key must be 1 to 128 printable ASCII characters",
             )),
         }
     }

@@ -57,7 +57,7 @@ pub(super) fn renew(
 /// Fails if the parameters of a release contradict each other.
 pub(super) fn check_release(query: &ReleaseQuery) -> Result<(), ApiError> {
     let problem = if query.keep.is_some() && !query.done {
-        "the query parameter keep needs done=true"
+        "the query parameter keep requires done=true"
     } else if query.gave_up && query.done {
         "the query parameter gaveUp cannot be combined with done=true"
     } else {

@@ -7,7 +7,7 @@ use super::body::excerpt;
 
 /// Why a query string is invalid.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("the query is refused: {}", excerpt(.0))]
+#[error("invalid query string: {}", excerpt(.0))]
 pub struct QueryError(String);
 
 /// Parses a query string into one of the types in [`fields`](super::fields).

@@ -65,7 +65,8 @@ pub enum PathKeyError {
     PercentEncoding(#[from] PercentDecodeError),
     /// The key has a slash that clients or proxies may remove: two in a row, or one at either end.
     #[error(
-        "a slash that follows another, or begins or ends the key, is lost on some ways; write such slashes as %2F, or send the key in \"keys\" of a JSON body"
+        "clients and proxies may drop leading, trailing or repeated slashes; encode them as %2F, \
+         or send the key in the \"keys\" field of a JSON body"
     )]
     EmptySegment,
     /// The decoded string is not a valid key.

@@ -210,7 +210,10 @@ pub(super) fn render_loss(
 ) -> Vec<u8> {
     let detail = match break_note {
         // The owner may print this text, and somebody else has written it.
-        Some(note) => format!("somebody broke it: {}", note.replace(char::is_control, " ")),
+        Some(note) => format!(
+            "the lease was broken on request: {}",
+            note.replace(char::is_control, " ")
+        ),
         None => loss_detail(reason, cause),
     };
 

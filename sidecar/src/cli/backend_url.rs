@@ -15,7 +15,7 @@ mod parameters;
 mod postgres;
 
 /// The remedy for a URL, if there is no more specific one.
-pub(super) const SEE_URLS: &str = "docs/backend-urls.md describes the URLs";
+pub(super) const SEE_URLS: &str = "see docs/backend-urls.md for the URL formats";
 
 /// The accepted forms of the URL, for error messages.
 const FORMATS: &str = "memory, kubernetes, redis://HOST[:PORT][/DB], rediss://…, \
@@ -62,16 +62,13 @@ impl BackendUrlError {
     }
 
     fn unknown_format() -> Self {
-        Self::new(
-            "this is not the URL of a backend",
-            format!("write {FORMATS}"),
-        )
+        Self::new("unrecognized backend URL", format!("expected {FORMATS}"))
     }
 
     fn malformed_login() -> Self {
         Self::new(
-            "the URL's login is malformed",
-            "write it in UTF-8, with /, ? and @ percent-encoded",
+            "the URL's username or password is malformed",
+            "use UTF-8, and percent-encode /, ? and @",
         )
     }
 }
@@ -126,7 +123,7 @@ impl BackendUrl {
         let password = settings.get(Setting::Password).map(str::to_owned);
         // Clients differ in whether the login of `redis://ann@host` is a user or a password.
         if kind == BackendKind::Redis && password.is_some() && login.password.is_some() {
-            let remedy = "remove one of them, and write a user without a password as `user:@`";
+            let remedy = "remove one of them, and use `user:@` for a user without a password";
             return Err(BackendUrlError::new("the URL has two passwords", remedy));
         }
         login.username = user.or(login.username);
@@ -191,7 +188,7 @@ impl BackendUrl {
             };
             if !path.is_file() {
                 let problem = format!("{} is not a file", settings.describe(setting));
-                return Err(BackendUrlError::new(problem, "correct the path"));
+                return Err(BackendUrlError::new(problem, "check the path"));
             }
 
             self.spec["tls"][field] = json!({"name": "url"});
@@ -203,10 +200,12 @@ impl BackendUrl {
                 Some(_) => settings.describe(Setting::Key),
                 None => settings.describe(Setting::Certificate),
             };
-            let problem = format!("{given} is only one of a client certificate and its key");
+            let problem = format!(
+                "a client certificate and its key are both required, but only {given} is set"
+            );
             return Err(BackendUrlError::new(
                 problem,
-                "name both files, or write sslrootcert for the server's authority",
+                "specify both files, or use sslrootcert for the server's CA certificate",
             ));
         }
         Ok(())
@@ -240,10 +239,10 @@ fn redis(scheme: &str, rest: &str, login: &mut OptionalLogin) -> Result<Value, B
 /// Adds the value of the parameter `db` to the URL of a standalone server.
 fn with_redis_database(url: &str, database: &str) -> Result<String, BackendUrlError> {
     let Some((scheme, rest)) = url.split_once("://") else {
-        let problem = "the URL has the parameter db, which needs a standalone server";
+        let problem = "the URL parameter db requires a standalone server";
         return Err(BackendUrlError::new(
             problem,
-            "remove it, or write sentinel.database",
+            "remove it, or use sentinel.database",
         ));
     };
 
@@ -254,7 +253,7 @@ fn with_redis_database(url: &str, database: &str) -> Result<String, BackendUrlEr
         }
         // Clients differ in which of the two they use.
         _ => Err(BackendUrlError::new(
-            "the URL names one database in its path, and another in the parameter db",
+            "the URL's path and its db parameter specify different databases",
             "remove one of them",
         )),
     }
@@ -317,8 +316,11 @@ fn take_login<'a>(address: &'a str, login: &mut OptionalLogin) -> Result<&'a str
     };
 
     if *login != OptionalLogin::default() && *login != found {
-        let problem = "the nodes have different logins";
-        return Err(BackendUrlError::new(problem, "give them all the same one"));
+        let problem = "the nodes have different credentials";
+        return Err(BackendUrlError::new(
+            problem,
+            "use the same username and password for all nodes",
+        ));
     }
     *login = found;
     Ok(rest)

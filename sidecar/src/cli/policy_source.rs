@@ -40,7 +40,7 @@ pub(super) struct PolicySourceArgs {
     /// Serve one policy, named `default`, on this backend: memory, kubernetes, redis://…,
     /// rediss://…, redlock:A,B,C, sentinel:NAME@A,B,C, cluster:A,B,C, postgres://…, etcd://A,B,C,
     /// etcds://…, zookeeper://A,B,C, s3://…, gs://… or az://…. A URL with a password is accepted
-    /// only in the variable [env: PAWL_BACKEND]
+    /// only in the environment variable [env: PAWL_BACKEND]
     // The variable is not left to clap, which does not tell it apart from an argument.
     #[arg(
         long,
@@ -68,7 +68,7 @@ pub(super) struct PolicySourceArgs {
     /// serve only a new Unix socket, print its address, and drain when standard input closes
     #[arg(long, conflicts_with_all = ["check", "backend"], hide = true)]
     private: bool,
-    /// With --private: refuse a password in the URL, because the parent has it from an argument
+    /// With --private: refuse a password in the URL, because the parent received it as an argument
     #[arg(long, requires = "private", hide = true)]
     from_argument: bool,
 }
@@ -107,8 +107,8 @@ impl PolicySourceArgs {
         let url = if self.private {
             private::leave_terminal();
             Some(private::read_backend_url().map_err(|error| {
-                let problem = format!("no URL could be read from standard input: {error}");
-                ConfigError::new(BACKEND, problem, "write it on one line")
+                let problem = format!("cannot read the URL from standard input: {error}");
+                ConfigError::new(BACKEND, problem, "pass it on a single line")
             })?)
         } else {
             let from_variable = Some(variable(BACKEND.env)).filter(|url| !url.is_empty());
@@ -126,7 +126,7 @@ impl PolicySourceArgs {
                 let url = parse_url(&url, &|name| std::env::var(name).ok())?;
                 if (self.backend.is_some() || self.from_argument) && url.has_password {
                     let problem = "the argument contains a password, which other users can read";
-                    let remedy = "put the URL into the environment variable PAWL_BACKEND instead";
+                    let remedy = "pass the URL in the PAWL_BACKEND environment variable instead";
                     return Err(ConfigError::new(BACKEND, problem, remedy));
                 }
 
@@ -138,8 +138,12 @@ impl PolicySourceArgs {
             }
             (None, None, true) => dev_policy(&assignments).map(PolicySource::Dev),
             (None, None, false) => {
-                let remedy = "give --policies DIR, --backend URL or --dev";
-                Err(ConfigError::new(POLICIES, "there is no policy", remedy))
+                let remedy = "specify --policies DIR, --backend URL or --dev";
+                Err(ConfigError::new(
+                    POLICIES,
+                    "no policy is configured",
+                    remedy,
+                ))
             }
             (Some(_), Some(_), _) => conflict(BACKEND, POLICIES),
             (Some(_), None, true) => conflict(DEV, POLICIES),
@@ -151,8 +155,13 @@ impl PolicySourceArgs {
 fn private_policy(url: BackendUrl, assignments: &[&str]) -> Result<InlinePolicy, ConfigError> {
     let policy = build_policy(url, assignments)?;
     if policy.is_in_memory() {
-        let problem = "locks in the memory of a private sidecar would exclude nobody";
-        return Err(ConfigError::new(BACKEND, problem, "name a server"));
+        let problem = "a private sidecar cannot use the memory backend, because no other \
+                       process would see its locks";
+        return Err(ConfigError::new(
+            BACKEND,
+            problem,
+            "use the URL of a server",
+        ));
     }
     Ok(policy)
 }
@@ -202,7 +211,7 @@ fn build_policy(url: BackendUrl, assignments: &[&str]) -> Result<InlinePolicy, C
         ConfigError::new(
             setting,
             error.to_string(),
-            "docs/policy.md lists the fields",
+            "see docs/policy.md for the fields",
         )
     };
     let policy = pawl_crds::validate(&document).map_err(|violations| {
@@ -242,12 +251,8 @@ fn set_field(
                 .all(|char| char.is_ascii_alphanumeric() || matches!(char, '-' | '_'))
     };
     if field.len() > MAX_FIELD_LENGTH || !field.split('.').all(is_name) {
-        let remedy = "write FIELD=VALUE, such as lease.ttl=30s";
-        return Err(ConfigError::new(
-            setting,
-            "a field has no valid name",
-            remedy,
-        ));
+        let remedy = "use FIELD=VALUE, such as lease.ttl=30s";
+        return Err(ConfigError::new(setting, "invalid field name", remedy));
     }
 
     let is_absolute = field.starts_with("spec.") || field.starts_with("metadata.");

@@ -37,7 +37,7 @@ fn policies_have_one_source_and_only_dev_may_leave_the_loopback() {
     assert!(parse(&["--dev"]).unwrap().listen.ip().is_loopback());
 
     for (args, expected) in [
-        ("--backend memory --listen 0.0.0.0:4600", "can be reached"),
+        ("--backend memory --listen 0.0.0.0:4600", "is reachable"),
         ("--dev --policies /p", "cannot be combined with --policies"),
         (
             "--dev --backend memory",
@@ -66,7 +66,7 @@ fn errors_name_the_invalid_setting() {
     for (args, expected) in [
         (
             ["--listen", "0.0.0.0:4600"],
-            "--listen (PAWL_LISTEN): 0.0.0.0 can be reached",
+            "--listen (PAWL_LISTEN): 0.0.0.0 is reachable",
         ),
         (["--listen", "localhost:1"], "--listen (PAWL_LISTEN)"),
         (["--admin", "4601"], "--admin (PAWL_ADMIN)"),

@@ -40,7 +40,7 @@ type SleepFuture = LocalBoxFuture<'static, ()>;
 
 /// The error returned when one of the engine's tasks panics.
 #[derive(Debug, thiserror::Error)]
-#[error("a task of the engine failed: {0}")]
+#[error("an engine task failed: {0}")]
 pub struct EngineTaskError(#[from] tokio::task::JoinError);
 
 impl Engine {
@@ -90,7 +90,7 @@ impl Engine {
             waiters = state.waiters.len(),
             ?grace,
             ?on_term,
-            "draining the locks"
+            "draining locks"
         );
 
         state.lifecycle = EngineLifecycle::Draining(on_term);
@@ -156,7 +156,8 @@ impl Engine {
         if remaining_slots > 0 {
             tracing::warn!(
                 keys = remaining_slots,
-                "the backends did not confirm every release; the remaining keys expire with their ttl"
+                "the backends did not confirm every release; the remaining locks will expire \
+                 after their ttl"
             );
         }
         Poll::Ready(Ok(()))

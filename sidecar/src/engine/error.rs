@@ -16,7 +16,7 @@ use super::HolderInfo;
 pub enum EngineError {
     /// No policy has this name. A policy becomes unknown as soon as its file is removed, even
     /// though its leases remain valid.
-    #[error("this sidecar has no policy {name:?}")]
+    #[error("this sidecar has no policy named {name:?}")]
     UnknownPolicy {
         /// The name that the caller requested.
         name: String,
@@ -24,14 +24,14 @@ pub enum EngineError {
         known: Vec<PolicyName>,
     },
     /// The caller used `-` to select the only policy, but there is not exactly one.
-    #[error("\"-\" stands for the only policy, and there are {}", known.len())]
+    #[error("\"-\" requires exactly one policy, but this sidecar has {}", known.len())]
     AmbiguousPolicy {
         /// The names of the existing policies, sorted, and at most [`super::MAX_LISTED`].
         known: Vec<PolicyName>,
     },
     /// The policy cannot be served because its file or its backend's configuration is invalid.
     /// Retries fail until that is fixed.
-    #[error("the policy {policy} is refused ({reason}): {message}")]
+    #[error("the policy {policy} was rejected ({reason}): {message}")]
     PolicyRefused {
         /// The name of the refused policy.
         policy: PolicyName,
@@ -42,7 +42,7 @@ pub enum EngineError {
     },
     /// The policy's backend has changed, and the leases on the old one are being drained. No new
     /// lease is granted until the drain is complete.
-    #[error("the policy {policy} is changing its backend")]
+    #[error("the policy {policy} is switching to another backend")]
     PolicyDraining {
         /// The name of the draining policy.
         policy: PolicyName,
@@ -66,13 +66,13 @@ pub enum EngineError {
         allowed: Vec<String>,
     },
     /// A lease was to be broken, but no lease of this sidecar holds the key.
-    #[error("no lease of this sidecar holds the key {key}; ask the sidecar of its holder")]
+    #[error("this sidecar has no lease on the key {key}; send the request to the holder's sidecar")]
     NoLease {
         /// The requested key.
         key: Key,
     },
     /// A lease was to be broken, but the key is held with another token.
-    #[error("the key {key} is held with another token than {}, so nothing was broken", token.get())]
+    #[error("did not break the lease: {key} is no longer held with token {}", token.get())]
     OtherLease {
         /// The requested key.
         key: Key,
@@ -100,7 +100,9 @@ pub enum EngineError {
         permits: Option<PermitCount>,
     },
     /// The key's mark lists the occurrence of the `once` run.
-    #[error("the occurrence {occurrence:?} of {key} is done; use another one for another run")]
+    #[error(
+        "the occurrence {occurrence:?} of {key} is already done; use a new occurrence to run again"
+    )]
     Done {
         /// The key, which names the job.
         key: Key,
@@ -111,19 +113,19 @@ pub enum EngineError {
     },
     /// The backend did not remove a mark, because it did not have the hold that was acquired for
     /// that purpose. Some nodes of a Redlock backend may have removed it.
-    #[error("the lock on {key} was lost before its mark was removed; repeat the request")]
+    #[error("the lock on {key} was lost before its mark was removed; retry the request")]
     NotForgotten {
         /// The key whose mark was to be removed.
         key: Key,
     },
     /// The caller combined the shared mode with `once` or `minHold`, which need an exclusive lease.
-    #[error("once and minHold need the mode exclusive; leave out mode")]
+    #[error("once and minHold require exclusive mode; remove the mode field")]
     NotExclusive,
     /// The caller tried to mark a run as done with a lease that was not acquired through `once`.
-    #[error("done=true needs a lease from /v1/once; release this one without it")]
+    #[error("done=true requires a lease from /v1/once; release this lease without it")]
     NotOnce,
     /// A limit of the policy or of the sidecar has been reached.
-    #[error("{}: at most {max}", limit.as_str())]
+    #[error("reached the {} limit of {max}", limit.as_str())]
     LimitReached {
         /// Which limit was reached.
         limit: LimitKind,
@@ -177,10 +179,10 @@ pub enum EngineError {
         cause: Option<Arc<BackendError>>,
     },
     /// The lease has already been released and cannot become valid again.
-    #[error("the lease was released before")]
+    #[error("the lease has already been released")]
     Released,
     /// A renewal failed at the backend. The lease remains valid until its current deadline.
-    #[error("{error}; the lease lives on to its deadline")]
+    #[error("{error}; the lease remains valid until its deadline")]
     NotRenewed {
         /// The error of the failed renewal.
         error: Arc<BackendError>,
@@ -193,8 +195,8 @@ pub enum EngineError {
 fn describe_overload(backend_latency: Option<Duration>) -> String {
     match backend_latency.map(pawl_lock::duration::display) {
         Some(latency) => format!(
-            "new locks are refused, because the backend takes {latency} to renew a lease; check \
-             its load and its replication, or raise lease.ttl"
+            "rejecting new locks because the backend takes {latency} to renew a lease; check its \
+             load and replication, or raise lease.ttl"
         ),
         None => "the sidecar cannot keep up with renewing its leases; give it more CPU, raise \
                  lease.ttl, or hold fewer keys"
@@ -215,12 +217,16 @@ fn describe_busy_key(reason: BusyReason, holder: Option<&HolderInfo>) -> String 
     let owner = holder.map_or("another owner", |holder| holder.owner.as_str());
     match reason {
         BusyReason::Held => format!("is held by {owner}"),
-        BusyReason::Overdue => format!("is still locked for {owner}, which seems to be dead"),
-        BusyReason::LockDelay => "stays closed for lease.lockDelay after a holder lost it".into(),
-        BusyReason::MinHold => format!("was released by {owner}, but stays closed for its minHold"),
+        BusyReason::Overdue => format!("is still locked by {owner}, which appears to be dead"),
+        BusyReason::LockDelay => {
+            "was lost by its holder, and stays locked until lease.lockDelay has passed".into()
+        }
+        BusyReason::MinHold => {
+            format!("was released by {owner}, but stays locked until its minHold has passed")
+        }
         BusyReason::Reserved => "is reserved for an earlier waiter or a former holder".into(),
         BusyReason::Contended => "has several contenders, and none has a majority".into(),
-        BusyReason::Recovering => "stays closed while the backend recovers".into(),
+        BusyReason::Recovering => "is unavailable while the backend recovers".into(),
     }
 }
 
@@ -248,7 +254,7 @@ pub enum FieldError {
         limit: &'static str,
     },
     /// A `once` run without an occurrence lacks `keep`, or exceeds the limit for such runs.
-    #[error("is required without an occurrence, and then at most {max_days} days")]
+    #[error("is required if no occurrence is given, and must then be at most {max_days} days")]
     KeepWithoutOccurrence {
         /// The longest allowed duration, in days.
         max_days: u64,
@@ -263,7 +269,7 @@ pub enum FieldError {
         max: usize,
     },
     /// The list contains the same key twice.
-    #[error("names a key twice")]
+    #[error("contains a duplicate key")]
     Duplicate,
     /// The field cannot be used with another part of the request.
     #[error("cannot be combined with {other}")]
@@ -272,7 +278,7 @@ pub enum FieldError {
         other: &'static str,
     },
     /// The key leaves no room for the suffixes of its permits.
-    #[error("needs a key of at most 249 bytes, because it adds a suffix such as ~q12")]
+    #[error("requires a key of at most 249 bytes, because it adds a suffix such as ~q12")]
     KeyTooLong,
 }
 

@@ -324,18 +324,18 @@ fn accepted_condition(
         (_, Some(file_error)) => (
             "False",
             file_error.reason,
-            format!("served as it was before: {}", file_error.message),
+            format!("still serving the previous version: {}", file_error.message),
         ),
         (PolicyPhase::Serving(_), None) => ("True", reasons::VALID, String::new()),
         (PolicyPhase::Switching { .. }, None) => (
             "True",
             reasons::DRAINING,
-            "the backend changed: waiting for the leases on the old one".to_owned(),
+            "the backend changed: waiting for the leases on the old backend to end".to_owned(),
         ),
         (PolicyPhase::Removed(_), None) => (
             "True",
             reasons::DRAINING,
-            "the policy was removed: waiting for its leases".to_owned(),
+            "the policy was removed: waiting for its leases to end".to_owned(),
         ),
     };
 

@@ -56,13 +56,13 @@ pub struct LoadedPolicy {
 #[derive(Debug, thiserror::Error)]
 pub enum LoadError {
     /// The file could not be read.
-    #[error("it cannot be read: {0}")]
+    #[error("cannot read the file: {0}")]
     Read(#[from] io::Error),
     /// The file is a pipe, a socket or a device, so reading it might block or never finish.
-    #[error("it is not a regular file")]
+    #[error("not a regular file")]
     NotRegular,
     /// The file is not valid UTF-8.
-    #[error("it is not UTF-8 text")]
+    #[error("the file is not valid UTF-8")]
     Encoding,
     /// The file does not contain a valid policy.
     #[error("{0}")]

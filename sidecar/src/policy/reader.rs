@@ -82,7 +82,7 @@ impl DirectoryReader {
                 Ok(Some(None)) => {}
                 // The thread has timed out, or has panicked and closed the channel.
                 Ok(None) | Err(_) => {
-                    let problem = "its file system does not respond";
+                    let problem = "the file system is not responding";
                     return DirectorySnapshot {
                         files: Err(io::Error::new(io::ErrorKind::TimedOut, problem)),
                         restarted_at: None,

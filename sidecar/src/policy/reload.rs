@@ -93,7 +93,7 @@ impl PolicyReloader {
                     self.apply(snapshot.files);
                     self.restarts.observe(&self.engine, snapshot.restarted_at);
                     if snapshot.is_requested {
-                        tracing::info!(signal = "SIGHUP", "the policies were read again");
+                        tracing::info!(signal = "SIGHUP", "reloaded the policies");
                     }
                 }
                 () = recheck => self.sync_engine(Vec::new()),
@@ -116,10 +116,11 @@ impl PolicyReloader {
                 let directory = self.directory.path().display();
                 if std::mem::replace(&mut self.was_readable, false) {
                     self.metrics.record_reload("error");
-                    tracing::error!(%directory, %error, "the directory of policies cannot be read; policies stay as they are");
+                    tracing::error!(%directory, %error, "cannot read the policy directory; keeping the current policies");
                 }
                 let message = format!(
-                    "the directory of policies, {directory}, cannot be read: {error}; create it, or correct --policies"
+                    "cannot read the policy directory {directory}: {error}; create it, or fix \
+                     --policies"
                 );
                 self.engine.set_unreadable_reason(Some(message));
                 return;
@@ -309,7 +310,7 @@ impl PolicyReloader {
                     "still serving the previous version of the policy: {message}"
                 );
             } else {
-                tracing::error!(file, reason, "the file is not served: {message}");
+                tracing::error!(file, reason, "ignoring the policy file: {message}");
             }
         }
 
@@ -328,7 +329,7 @@ fn duplicate_name_error(settings: &PolicySettings, first: &PolicySettings) -> Po
         policy: None,
         reason: reasons::CONFLICT,
         message: format!(
-            "the file {} has a policy of the same name, {}, and comes first; this one is ignored",
+            "the file {} already defines a policy named {}; this file is ignored",
             first.origin.file, settings.name
         ),
     }

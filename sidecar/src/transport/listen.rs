@@ -38,7 +38,7 @@ impl fmt::Display for ListenAddress {
 
 /// An address could not be bound.
 #[derive(Debug, thiserror::Error)]
-#[error("{address} cannot be bound: {source}")]
+#[error("cannot listen on {address}: {source}")]
 pub struct BindError {
     address: ListenAddress,
     source: io::Error,
@@ -89,7 +89,7 @@ pub(crate) fn listen_tcp(address: SocketAddr) -> Result<Vec<Listener>, BindError
         match bind_tcp(v6) {
             Ok(v6) => return Ok(vec![v4, v6]),
             Err(error) if error.kind() != io::ErrorKind::AddrInUse => {
-                tracing::info!(%error, "the API listens on 127.0.0.1 only: this machine has no IPv6");
+                tracing::info!(%error, "IPv6 is not available; the API listens on 127.0.0.1 only");
                 return Ok(vec![v4]);
             }
             // The ephemeral port is taken on IPv6, so try another.
@@ -135,7 +135,7 @@ fn bind_unix(path: &Path, access: FileAccess) -> io::Result<Listener> {
             return Err(io::Error::new(io::ErrorKind::AlreadyExists, problem));
         }
         Ok(_) if std::os::unix::net::UnixStream::connect(path).is_ok() => {
-            let problem = "another process listens there";
+            let problem = "another process is already listening on it";
             return Err(io::Error::new(io::ErrorKind::AddrInUse, problem));
         }
         Ok(_) => {}

@@ -26,7 +26,10 @@ fn a_password_is_refused_in_an_argument_even_if_the_variable_has_it_too() {
 
     let error = String::from_utf8(output.stderr).unwrap();
     assert_eq!(output.status.code(), Some(64), "{error}");
-    assert!(error.contains("variable PAWL_BACKEND instead"), "{error}");
+    assert!(
+        error.contains("PAWL_BACKEND environment variable instead"),
+        "{error}"
+    );
     assert!(!error.contains(PASSWORD_START), "{error}");
 }
 

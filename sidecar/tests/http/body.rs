@@ -80,7 +80,7 @@ fn a_body_is_read_as_utf_8_whatever_its_charset() {
 
         let refusal = send_body(&sidecar, &line, b"{\"owner\":\"Zo\xeb\"}");
         assert_eq!(refusal.problem_code(), "invalid_json");
-        assert!(refusal.body.contains("not UTF-8"), "{refusal:?}");
+        assert!(refusal.body.contains("not valid UTF-8"), "{refusal:?}");
     }
 }
 
@@ -174,7 +174,7 @@ fn invalid_ttl_is_422_with_the_field_the_limit_and_an_example() {
         assert_eq!(body["field"], "ttl");
         let detail = body["detail"].as_str().unwrap();
         assert!(
-            detail.contains(hint) && detail.contains("for example \"10s\""),
+            detail.contains(hint) && detail.contains("for example, use \"10s\""),
             "{ttl}: {detail}"
         );
     }

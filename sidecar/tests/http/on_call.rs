@@ -53,7 +53,7 @@ fn losses_beyond_the_rate_limit_are_counted() {
 
     sidecar.signal("TERM");
 
-    let line = sidecar.wait_for_log("lost more leases");
+    let line = sidecar.wait_for_log("more lost leases");
     assert!(
         line.contains("suppressed=3") || line.contains(r#""suppressed":3"#),
         "{line}"

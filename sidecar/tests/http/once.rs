@@ -79,7 +79,7 @@ fn a_run_without_an_occurrence_has_the_empty_name() {
 #[test]
 fn invalid_occurrences_and_keep_times_are_refused() {
     let sidecar = TestSidecar::start();
-    let required = "is required without an occurrence, and then at most 30 days";
+    let required = "is required if no occurrence is given, and must then be at most 30 days";
 
     for (body, field, detail) in [
         (json!({}), "keep", required),

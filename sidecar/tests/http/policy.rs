@@ -67,5 +67,9 @@ fn unreadable_policy_directory_is_503_instead_of_404() {
     let response = sidecar.call("POST", "/v1/locks/p/k", "");
     assert_eq!(response.problem_code(), "policy_not_ready");
     let detail = response.json()["detail"].as_str().unwrap().to_owned();
-    assert!(detail.contains("cannot be read: No such file"), "{detail}");
+    assert!(
+        detail.contains("cannot read the policy directory"),
+        "{detail}"
+    );
+    assert!(detail.contains(": No such file"), "{detail}");
 }

@@ -116,7 +116,7 @@ fn sigterm_causes_a_clean_exit() {
 
     sidecar.signal("TERM");
     assert_eq!(sidecar.child.wait().unwrap().code(), Some(0));
-    wait_for_log(&sidecar.log, "draining the locks");
+    wait_for_log(&sidecar.log, "draining locks");
 }
 
 #[test]
@@ -129,7 +129,7 @@ fn startup_fails_if_the_cli_cannot_be_copied() {
     let log = String::from_utf8_lossy(&output.stderr);
     assert_eq!(output.status.code(), Some(1), "{log}");
     assert!(
-        log.contains("needs a sidecar image that has this program"),
+        log.contains("requires a sidecar image that contains this binary"),
         "{log}"
     );
     assert!(!log.contains("listening"), "{log}");
@@ -140,8 +140,8 @@ fn invalid_policies_and_unreachable_backends_do_not_prevent_startup() {
     let redis = MEMORY_POLICY.replace("memory: {}", "redis: {url: \"redis://127.0.0.1:1\"}");
     let dir = policy_dir(&[("bad.yaml", "spec: ["), ("p.yaml", &redis)]);
     let sidecar = SidecarProcess::start(sidecar_command(dir.path()));
-    wait_for_log(&sidecar.log, "the file is not served");
-    wait_for_log(&sidecar.log, "the backend grants no locks");
+    wait_for_log(&sidecar.log, "ignoring the policy file");
+    wait_for_log(&sidecar.log, "the backend is not ready");
 
     let (status, body) = sidecar.get("/readyz");
     assert_eq!(status, 200, "{body}");
@@ -163,25 +163,22 @@ fn invalid_policies_and_unreachable_backends_do_not_prevent_startup() {
 fn a_missing_directory_is_not_an_error() {
     let dir = tempfile::tempdir().unwrap();
     let sidecar = SidecarProcess::start(sidecar_command(&dir.path().join("later")));
-    wait_for_log(&sidecar.log, "cannot be read");
+    wait_for_log(&sidecar.log, "cannot read");
 
     let (status, body) = sidecar.get("/readyz");
     assert_eq!(status, 200, "{body}");
     assert!(
-        body.contains(r#""name":"policies","reason":"the dir"#),
+        body.contains(r#""name":"policies","reason":"cannot read the policy dir"#),
         "{body}"
     );
-    assert!(
-        body.contains("/later, cannot be read: No such file"),
-        "{body}"
-    );
+    assert!(body.contains("/later: No such file"), "{body}");
 
     let path = dir.path().join("later");
     std::fs::create_dir(&path).unwrap();
     std::fs::write(path.join("p.yaml"), MEMORY_POLICY).unwrap();
     wait_for_log(&sidecar.log, "policy loaded");
     let (_, body) = sidecar.get("/readyz");
-    assert!(!body.contains("cannot be read"), "{body}");
+    assert!(!body.contains("cannot read"), "{body}");
 }
 
 /// The policy is a symlink into a directory that is not watched, so only `SIGHUP` makes the sidecar
@@ -202,7 +199,7 @@ fn sighup_reloads_the_policies_and_user_signals_are_ignored() {
     std::fs::write(&file, format!("{MEMORY_POLICY}# changed\n")).unwrap();
     sidecar.signal("HUP");
     wait_for_log(&sidecar.log, "policy loaded");
-    wait_for_log(&sidecar.log, "the policies were read again");
+    wait_for_log(&sidecar.log, "reloaded the policies");
 
     assert_eq!(sidecar.get_status("/livez"), 200);
     sidecar.signal("TERM");
@@ -278,7 +275,7 @@ fn hanging_file_system_delays_neither_readiness_nor_shutdown() {
     assert_eq!(line, "held\n");
 
     sidecar.signal("HUP");
-    wait_for_log(&sidecar.log, "policies stay as they are");
+    wait_for_log(&sidecar.log, "keeping the current policies");
     assert_eq!(sidecar.get_status("/readyz"), 200);
 
     let clock = pawl_kit::clock::Clock::system();
@@ -327,11 +324,11 @@ fn check_prints_one_line_per_file_and_sets_the_exit_code() {
     let (code, text) = run_check(dir.path(), &["--check-backends"]);
     assert_eq!(code, Some(1), "{text}");
     assert!(
-        text.contains("memory, which grants locks (Connected)"),
+        text.contains("memory, which is ready (Connected)"),
         "{text}"
     );
     assert!(
-        text.contains("redis, which grants no locks (Unreachable): "),
+        text.contains("redis, which is not ready (Unreachable): "),
         "{text}"
     );
     std::fs::remove_file(dir.path().join("r.yaml")).unwrap();
@@ -346,10 +343,10 @@ fn check_prints_one_line_per_file_and_sets_the_exit_code() {
     std::fs::write(dir.path().join("q.yaml"), MEMORY_POLICY).unwrap();
     let (code, text) = run_check(dir.path(), &[]);
     assert_eq!(code, Some(1), "{text}");
-    assert!(text.starts_with("l.yaml: refused (Invalid): "), "{text}");
+    assert!(text.starts_with("l.yaml: rejected (Invalid): "), "{text}");
     let field_error = "; spec.backend.redlock.nodes[1].url: must be redis://";
     assert!(text.contains(field_error), "{text}");
-    assert!(text.contains("\nq.yaml: refused (Conflict): "), "{text}");
+    assert!(text.contains("\nq.yaml: rejected (Conflict): "), "{text}");
 
     // So do an empty directory and a missing one.
     let (code, text) = run_check(policy_dir(&[]).path(), &[]);
@@ -440,7 +437,7 @@ fn misspelled_log_level_is_rejected_and_fatal_errors_are_always_logged() {
         .output()
         .unwrap();
     let text = String::from_utf8(output.stderr).unwrap();
-    assert!(text.contains("cannot be bound"), "{text}");
+    assert!(text.contains("cannot listen on"), "{text}");
 }
 
 #[test]
@@ -456,7 +453,7 @@ fn address_in_use_exits_with_1() {
 
     assert_eq!(output.status.code(), Some(1));
     let text = String::from_utf8(output.stderr).unwrap();
-    assert!(text.contains("cannot be bound"), "{text}");
+    assert!(text.contains("cannot listen on"), "{text}");
 }
 
 #[test]

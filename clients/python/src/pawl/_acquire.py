@@ -72,7 +72,7 @@ class Acquirer:
                 keys = ", ".join(self._request.keys)
                 work_error = last_error.__cause__
                 logger.warning(
-                    "campaigning for %s again: %s", keys, last_error, exc_info=work_error
+                    "retrying leader election for %s: %s", keys, last_error, exc_info=work_error
                 )
                 await self._io.wait(None, CAMPAIGN_DELAY)
 
@@ -110,14 +110,16 @@ class Acquirer:
                 case Waiting(failure):
                     if failure and not is_failing:
                         keys = ", ".join(self._request.keys)
-                        logger.warning("still waiting for %s, but calls fail: %s", keys, failure)
+                        logger.warning(
+                            "still waiting for %s, but backend calls are failing: %s", keys, failure
+                        )
                     is_failing = failure is not None
                 case Granted() as grant:
                     return grant
                 case Refused(error):
                     raise error
                 case Ended(_, detail):
-                    raise Unavailable(f"the sidecar granted no lease: {detail}", "no_sidecar")
+                    raise Unavailable(f"the sidecar did not grant a lease: {detail}", "no_sidecar")
                 case None if polled_at >= stream.last_received + MAX_SILENCE:
                     message = f"the sidecar has sent nothing for {MAX_SILENCE:g} s"
                     raise Unavailable(message, "no_sidecar")

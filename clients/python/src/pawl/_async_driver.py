@@ -182,7 +182,7 @@ class AsyncDriver:
 def current_task() -> asyncio.Task[Any]:
     task = asyncio.current_task()
     if task is None:
-        raise RuntimeError("the work under a lease must run in a task")
+        raise RuntimeError("work under a lease must run in an asyncio task")
     return task
 
 

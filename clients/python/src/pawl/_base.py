@@ -190,7 +190,7 @@ def refuse_deferred_work(result: object) -> None:
         return
 
     raise Invalid(
-        f"the work must be complete when it returns, but its result is of the type "
+        f"the work must be complete when it returns, but it returned a value of type "
         f"{type(result).__name__}; iterate over it or wait for it inside the work",
         "invalid_field",
     )

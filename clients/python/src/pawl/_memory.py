@@ -227,12 +227,12 @@ def _check_request(request: AcquireRequest) -> None:
     for key in request.keys:
         check_key(key)
     if len(request.keys) > MAX_KEYS:
-        raise _invalid(f"a lease has at most {MAX_KEYS} keys, but got {len(request.keys)}")
+        raise _invalid(f"a lease can have at most {MAX_KEYS} keys, but got {len(request.keys)}")
 
     _check_range("ttl", request.ttl, MIN_TTL, MAX_SECONDS)
     _check_range("max_hold", request.max_hold, MIN_TTL, MAX_SECONDS)
     if request.shared and request.min_hold is not None:
-        raise _invalid("min_hold needs an exclusive lease; remove it or shared")
+        raise _invalid("min_hold requires an exclusive lease; remove either it or shared")
     if request.is_once:
         _check_run(request.occurrence, request.keep)
     if request.permits is not None:
@@ -243,7 +243,7 @@ def _check_permits(request: AcquireRequest, permits: int) -> None:
     if not 1 <= permits <= MAX_PERMITS:
         raise _invalid(f"permits must be from 1 to {MAX_PERMITS}, but is {permits}")
     if request.shared or len(request.keys) > 1:
-        raise _invalid("permits needs an exclusive lease of one key")
+        raise _invalid("permits requires an exclusive lease on a single key")
 
     # The gate, for which the sidecar's waiters queue, has a longer key than any permit.
     if permits > 1:
@@ -256,9 +256,9 @@ def _permit_key(key: str, permit: int) -> str:
 
 def _check_run(occurrence: str | None, keep: float | None) -> None:
     if occurrence is None and keep is None:
-        raise _invalid("keep is required without an occurrence")
+        raise _invalid("keep is required if no occurrence is given")
     if occurrence is not None and not 0 < len(occurrence.encode()) <= MAX_OCCURRENCE_BYTES:
-        raise _invalid(f"occurrence must have 1 to {MAX_OCCURRENCE_BYTES} bytes, or be left out")
+        raise _invalid(f"occurrence must have 1 to {MAX_OCCURRENCE_BYTES} bytes, or be omitted")
     _check_range("keep", keep, MIN_KEEP, MAX_KEEP if occurrence else MAX_KEEP_WITHOUT_OCCURRENCE)
 
 
@@ -272,8 +272,8 @@ def check_key(key: str) -> None:
     has_control = any(unicodedata.category(character) == "Cc" for character in key)
     if has_control or not 0 < len(key.encode()) <= MAX_KEY_BYTES or {".", ".."} & {*key.split("/")}:
         raise Invalid(
-            f"the key {key!r} is refused: a key has 1 to {MAX_KEY_BYTES} bytes, no control "
-            "characters, and no segment . or ..",
+            f"the key {key!r} is invalid: a key must have 1 to {MAX_KEY_BYTES} bytes, no control "
+            "characters, and no . or .. segment",
             "invalid_key",
         )
 
@@ -283,4 +283,6 @@ def _invalid(message: str) -> Invalid:
 
 
 def _failure() -> Unavailable:
-    return Unavailable("the test double fails until recover() is called", "backend_unavailable")
+    return Unavailable(
+        "simulated outage in the test double; call recover() to end it", "backend_unavailable"
+    )

@@ -24,8 +24,8 @@ def warn_if_held(sidecar: Hashable, request: AcquireRequest) -> None:
         state = _leases().get((sidecar, request.policy, key))
         if state and not state.loss() and not (state.request.shared and request.shared):
             logger.warning(
-                "this thread waits for %s, which it holds itself; locks are not re-entrant, so "
-                "pass the lease to the code that needs it",
+                "this thread is waiting for %s, which it already holds; locks are not re-entrant, "
+                "so pass the lease to the code that needs it",
                 key,
                 stack_info=True,
             )

@@ -141,7 +141,7 @@ def _to_keys(key: str | Sequence[str], is_once: bool) -> tuple[str, ...]:
         keys.append(name)
 
     if not keys:
-        raise Invalid("the list of keys is empty; give at least one key", "invalid_key")
+        raise Invalid("the list of keys is empty; pass at least one key", "invalid_key")
     return tuple(dict.fromkeys(keys))
 
 

@@ -116,7 +116,7 @@ def _decode_event(name: bytes, data: bytes) -> Event | None:
                 return None
     except (ValueError, LookupError, TypeError, AttributeError):
         # The message must not quote the data, which may contain the lease id.
-        return Ended("disconnected", f"the event {name.decode()} is malformed")
+        return Ended("disconnected", f"malformed {name.decode()} event")
 
 
 def _decode_grant(grant: Any) -> Granted:
@@ -146,7 +146,7 @@ def decode_error(status: int, body: bytes) -> Exception:
         problem = {}
 
     code = problem.get("code", f"http_{status}")
-    detail = problem.get("detail", f"the response has the status {status}")
+    detail = problem.get("detail", f"unexpected HTTP status {status}")
     if code == "already_done":
         return AlreadyDone()
     if status == 423:

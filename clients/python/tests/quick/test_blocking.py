@@ -342,11 +342,11 @@ def test_a_thread_that_waits_for_its_own_key_is_warned(double, caplog):
     with locks.lock("own"), ThreadPoolExecutor(1) as pool:
         assert not locks.try_lock("own")
         assert pool.submit(locks.lock, "own", wait=0.01).exception()
-        assert "holds itself" not in caplog.text
+        assert "already holds" not in caplog.text
 
         with pytest.raises(pawl.Held):
             locks.lock("own", wait=0.01)
-        assert "own, which it holds itself" in caplog.text
+        assert "own, which it already holds" in caplog.text
 
 
 def test_the_decorator_locks_the_key_of_each_call(double):

@@ -94,7 +94,9 @@ pub(super) fn decode_event(message: &SseMessage, keys: &[String], clock: Clock) 
         "granted" => decode_grant(&data, keys, clock).map(Event::Granted),
         "renewed" | "uncertain" => decode_deadline(&data, clock).map(Event::Extended),
         "lost" => data["reason"].as_str().map(|reason| {
-            let detail = data["detail"].as_str().unwrap_or("the sidecar reported it");
+            let detail = data["detail"]
+                .as_str()
+                .unwrap_or("the sidecar reported the loss");
             Event::Ended(Lost::new(keys, reason, detail))
         }),
         "released" => Some(Event::Ended(Lost::released(keys))),
@@ -105,7 +107,7 @@ pub(super) fn decode_event(message: &SseMessage, keys: &[String], clock: Clock) 
 
     // The error must not quote the data, which may contain the lease id.
     Some(event.unwrap_or_else(|| {
-        let detail = format!("the event {} is malformed", message.name);
+        let detail = format!("malformed {} event", message.name);
         Event::Ended(Lost::disconnected(keys, detail))
     }))
 }
@@ -171,7 +173,7 @@ pub(super) fn decode_error(status: StatusCode, body: &[u8], keys: &[String]) -> 
     let text = |name: &str| problem[name].as_str().map(str::to_owned);
 
     let code = text("code").unwrap_or_else(|| format!("http_{}", status.as_u16()));
-    let detail = text("detail").unwrap_or_else(|| format!("the response has the status {status}"));
+    let detail = text("detail").unwrap_or_else(|| format!("unexpected HTTP status {status}"));
     let retry_after = decode_millis(&problem["retryAfterMs"]);
 
     match status.as_u16() {

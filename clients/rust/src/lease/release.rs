@@ -196,6 +196,7 @@ impl Drop for Shared {
 }
 
 fn not_marked(cause: impl std::fmt::Display) -> Error {
-    let detail = format!("the work succeeded, but may run again, because its mark failed: {cause}");
+    let detail =
+        format!("the work succeeded but was not marked as done, and may run again: {cause}");
     Error::unavailable("not_marked", detail)
 }

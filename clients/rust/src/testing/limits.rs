@@ -21,14 +21,14 @@ pub(super) fn check_request(request: &AcquireRequest) -> Result<(), Error> {
     let count = request.keys.len();
     if count > MAX_KEYS {
         return refuse(format!(
-            "a lease has at most {MAX_KEYS} keys, but got {count}"
+            "a lease can have at most {MAX_KEYS} keys, but got {count}"
         ));
     }
 
     check_range("ttl", request.ttl, MIN_TTL, MAX_DURATION)?;
     check_range("max_hold", request.max_hold, MIN_TTL, MAX_DURATION)?;
     if request.is_shared && request.min_hold.is_some() {
-        return refuse("min_hold needs an exclusive lease; remove it or shared");
+        return refuse("min_hold requires an exclusive lease; remove either it or shared");
     }
     if request.is_once {
         check_run(request.occurrence.as_deref(), request.keep)?;
@@ -57,8 +57,8 @@ pub(super) fn check_key(key: &str) -> Result<(), Error> {
     }
 
     let detail = format!(
-        "the key {key:?} is refused: a key has 1 to {MAX_KEY_BYTES} bytes, no control characters, \
-         and no segment . or .."
+        "the key {key:?} is invalid: a key must have 1 to {MAX_KEY_BYTES} bytes, no control \
+         characters, and no . or .. segment"
     );
     Err(Error::invalid("invalid_key", detail))
 }
@@ -74,19 +74,19 @@ fn check_permits(request: &AcquireRequest, permits: u32) -> Result<(), Error> {
         [_] if !request.is_shared && permits == 1 => Ok(()),
         // The gate, for which the sidecar's waiters queue, has a longer key than any permit.
         [key] if !request.is_shared => check_key(&format!("{key}~q{permits}")),
-        _ => refuse("permits needs an exclusive lease of one key"),
+        _ => refuse("permits requires an exclusive lease on a single key"),
     }
 }
 
 fn check_run(occurrence: Option<&str>, keep: Option<Duration>) -> Result<(), Error> {
     match occurrence {
-        None if keep.is_none() => refuse("keep is required without an occurrence"),
+        None if keep.is_none() => refuse("keep is required if no occurrence is given"),
         None => check_range("keep", keep, MIN_KEEP, MAX_KEEP_WITHOUT_OCCURRENCE),
         Some(name) if (1..=MAX_OCCURRENCE_BYTES).contains(&name.len()) => {
             check_range("keep", keep, MIN_KEEP, MAX_KEEP)
         }
         Some(_) => refuse(format!(
-            "occurrence must have 1 to {MAX_OCCURRENCE_BYTES} bytes, or be left out"
+            "occurrence must have 1 to {MAX_OCCURRENCE_BYTES} bytes, or be omitted"
         )),
     }
 }

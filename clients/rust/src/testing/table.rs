@@ -162,7 +162,7 @@ impl LockTable {
         self.marks.retain(|_, until| !is_over(*until));
         for id in self.select(|claim| is_over(claim.ends_at())) {
             self.end_claim(id, |keys| {
-                Lost::new(keys, "max_hold", "it reached its max_hold")
+                Lost::new(keys, "max_hold", "the lease reached its max_hold")
             });
         }
     }
@@ -353,6 +353,6 @@ fn mark_id(request: &AcquireRequest) -> MarkId {
 }
 
 fn failure() -> Error {
-    let detail = "the test double fails until recover() is called";
+    let detail = "simulated outage in the test double; call recover() to end it";
     Error::unavailable("backend_unavailable", detail)
 }

@@ -63,7 +63,7 @@ function showTotals(data, recentlyLost) {
   $("recent-seconds").textContent = RECENT_SECONDS;
   $("lost-tile").className = `tile ${recentlyLost > 0 ? "bad" : "good"}`;
   $("count").textContent = number.format(data.replicas.length);
-  $("modes").textContent = [...new Set(data.replicas.map(describeMode))].join(", ") || "none is there";
+  $("modes").textContent = [...new Set(data.replicas.map(describeMode))].join(", ") || "none running";
 }
 
 function showAccounts(accounts, isLosing) {
@@ -142,7 +142,7 @@ async function refresh() {
     document.body.dataset.ready = "true";
     showConnection("live", "good");
   } catch {
-    showConnection("no response, trying again", "bad");
+    showConnection("no response, retrying", "bad");
   }
   setTimeout(refresh, document.hidden ? 5000 : 1000);
 }

@@ -133,7 +133,7 @@ function drawBalances(plot, samples) {
 
   const title = text(
     "panel", 0, BALANCE_PANEL.top - 14, "Balance: ",
-    svgElement("tspan", { class: "actual" }, "━ actual"), " against ",
+    svgElement("tspan", { class: "actual" }, "━ actual"), " versus ",
     svgElement("tspan", { class: "expected" }, "╍ expected"),
   );
   return [

@@ -232,10 +232,13 @@ impl HoldProcess {
 async fn a_waiter_gets_the_key_after_the_holder_is_killed() {
     let redis = RedisServer::start(RedisOptions::default());
     for (options, waiting_message) in [
-        (["--lock-wait", "50s"], "next: waits for job at place 1"),
+        (
+            ["--lock-wait", "50s"],
+            "next: waiting for job at position 1",
+        ),
         (
             ["--retries", "9"],
-            "next: try 1: it is held by holder; again in",
+            "next: try 1: it is held by holder; retrying in",
         ),
     ] {
         let holder = HoldProcess::start(&redis, "holder", &["--for", "1h", "--lock-ttl", "2s"]);
@@ -249,7 +252,7 @@ async fn a_waiter_gets_the_key_after_the_holder_is_killed() {
         assert!(next.process.wait().await.success(), "{}", next.output());
 
         let positions =
-            ["next: got job after", "next: releases job"].map(|line| next.output().find(line));
+            ["next: got job after", "next: releasing job"].map(|line| next.output().find(line));
         assert!(
             positions[0].is_some() && positions[0] < positions[1],
             "{}",
@@ -273,11 +276,11 @@ async fn running_out_of_retries_is_reported() {
         next.output()
     );
     assert_eq!(
-        next.output().matches("again in").count(),
+        next.output().matches("retrying in").count(),
         2,
         "{}",
         next.output()
     );
-    let error = "unable to acquire lock job with 3 tries: it is held by holder";
+    let error = "unable to acquire lock job after 3 tries: it is held by holder";
     assert!(next.output().contains(error), "{}", next.output());
 }

@@ -158,7 +158,7 @@ fn a_run_in_between_does_not_redirect_a_saved_backend() {
 
     fixture
         .shell(&format!("PAWL_BACKEND={protected} pawl run k sh script"))
-        .assert_exit_with(EXIT_USAGE, "other than the nearest outer one");
+        .assert_exit_with(EXIT_USAGE, "other than the innermost enclosing one");
 }
 
 #[test]

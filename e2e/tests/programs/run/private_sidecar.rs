@@ -156,7 +156,10 @@ fn the_crontab_line_prints_nothing_for_a_run_that_is_skipped() {
 fn wrong_usage_is_explained() {
     let setup = Setup::new();
     for (args, text) in [
-        ("run --backend memory k true", "would exclude nobody"),
+        (
+            "run --backend memory k true",
+            "cannot use the memory backend",
+        ),
         ("run --backend URL --set lease.tl=1s k true", "lease.tl"),
         ("run --set lease.ttl=1s k true", "add --backend"),
         (
@@ -194,7 +197,7 @@ fn the_terminal_does_not_stop_a_sidecar_that_logs() {
         setup.url
     );
 
-    spawn_terminal(&setup.fixture, &line).assert_exit_with(0, "the parent is done");
+    spawn_terminal(&setup.fixture, &line).assert_exit_with(0, "the parent process has finished");
 }
 
 /// This is how systemd stops a service.

@@ -177,7 +177,7 @@ async fn the_cloud_identity_goes_only_to_listed_hosts_over_https() {
     std::fs::write(policies.path().join("p.json"), policy.to_string()).unwrap();
     let sidecar = SidecarProcess::start_with_policy_dir(&untrusted, "pod", policies.path()).await;
     wait_for("the policy to be refused")
-        .until(async || sidecar.log().contains("proves its own name"))
+        .until(async || sidecar.log().contains("certificate matches its host name"))
         .await;
 }
 

@@ -151,10 +151,10 @@ fn closing_the_pipe_frees_only_keys_that_nobody_relies_on_and_leaves_no_file() {
 #[test]
 fn a_bad_url_is_reported_only_to_the_parent() {
     for (input, expected) in [
-        ("memory\n", "would exclude nobody"),
-        ("mysql://u:hunter2@db\n", "not the URL of a backend"),
-        ("redis://:hunter2@cache:63", "no URL could be read"),
-        ("", "no URL could be read"),
+        ("memory\n", "cannot use the memory backend"),
+        ("mysql://u:hunter2@db\n", "unrecognized backend URL"),
+        ("redis://:hunter2@cache:63", "cannot read the URL"),
+        ("", "cannot read the URL"),
     ] {
         let temp_dir = tempfile::tempdir().unwrap();
         let mut process = private_command(temp_dir.path()).spawn().unwrap();

@@ -76,7 +76,7 @@ async fn expect_recovery_pause(sidecar: &SidecarProcess) {
     assert_eq!(first.body["code"], "backend_recovering", "{first:?}");
     assert_eq!(inspected_reason(sidecar).await, "recovering");
 
-    wait_for_condition(sidecar, "Recovering", "no lock is granted until 20").await;
+    wait_for_condition(sidecar, "Recovering", "no locks will be granted until 20").await;
     assert_eq!(metric(sidecar, "pawl_backend_recovering").await, 1);
 
     let requested_at = Instant::now();

@@ -45,7 +45,7 @@ fn killed_sidecars_lose_nothing() {
             kill_process(pid, Signal::KILL).unwrap();
         }
         wait_for("the sidecars to restart", || {
-            race.output().contains("starting it again")
+            race.output().contains("restarting it")
         });
     });
 }

@@ -117,7 +117,7 @@ fn values_must_have_the_type_of_their_field() {
     for invalid in ["-1s", "1", "1.s", ".5s", "1 s", "", "1w", "5000d", "s"] {
         let error = parse_error(format!("{{\"ttl\":\"{invalid}\"}}")).to_string();
         assert!(
-            error.starts_with("ttl is refused") && error.ends_with("for example \"10s\""),
+            error.starts_with("ttl is invalid") && error.ends_with("for example, use \"10s\""),
             "{error}"
         );
     }

@@ -56,9 +56,9 @@ enum Treatment {
 type ParameterTable = &'static [(&'static str, Treatment)];
 
 const UNSUPPORTED_CHECK: Treatment =
-    Refuse("Pawl cannot enforce it, so remove it if you can do without");
+    Refuse("Pawl cannot enforce it, so remove it if you do not need it");
 const ALWAYS_VERIFIED: Treatment =
-    Refuse("the certificate is always verified, so name its authority instead");
+    Refuse("the certificate is always verified, so specify its CA certificate instead");
 
 const POSTGRES: ParameterTable = &[
     ("host", Map(Setting::Host)),
@@ -98,11 +98,11 @@ const POSTGRES: ParameterTable = &[
     ("schema", Ignore),
     (
         "target_session_attrs",
-        Refuse("locks need the primary, so remove it"),
+        Refuse("locks require the primary, so remove it"),
     ),
     (
         "hostaddr service passfile options",
-        Refuse("it may select another server or login, so write those into the URL, and remove it"),
+        Refuse("it may select a different server or user, so remove it and put those in the URL"),
     ),
     (
         "gssencmode require_auth requirepeer sslcertmode sslcrl sslcrldir sslnegotiation \
@@ -217,19 +217,19 @@ pub(super) fn parse(
         match find_treatment(kind, name, &value) {
             // A script has expanded a variable that is not set.
             Some(Map(Setting::SslMode)) if value.is_empty() => {
-                let remedy = "write sslmode=require or sslmode=disable";
+                let remedy = "use sslmode=require or sslmode=disable";
                 return Err(BackendUrlError::new("the URL's sslmode is empty", remedy));
             }
             // redis-py takes the first value, and go-redis the last.
             Some(Map(setting)) if kind == BackendKind::Redis && settings.get(setting).is_some() => {
-                let problem = format!("the URL has the parameter {name} twice");
+                let problem = format!("the URL has a duplicate {name} parameter");
                 return Err(BackendUrlError::new(problem, "remove one of them"));
             }
             Some(Map(setting)) => settings.set(setting, name, &value),
             Some(MapTo(setting, value)) => settings.set(setting, name, value),
             Some(Ignore) => {}
             Some(Refuse(remedy)) => {
-                let problem = format!("the URL's parameter {name} is not supported");
+                let problem = format!("the URL parameter {name} is not supported");
                 return Err(BackendUrlError::new(problem, remedy));
             }
             None if pawl_crds::is_field(&format!("spec.backend.{kind}.{name}")) => {
@@ -297,7 +297,7 @@ fn unknown_parameter(name: &str, earlier: &ConnectionSettings) -> BackendUrlErro
             .bytes()
             .all(|byte| byte.is_ascii_alphabetic() || b"_.".contains(&byte));
     let problem = if is_plain {
-        format!("the URL's parameter {name} is unknown, or has an unknown value")
+        format!("the URL parameter {name} is unknown, or has an unknown value")
     } else {
         "the URL has a malformed parameter".to_owned()
     };

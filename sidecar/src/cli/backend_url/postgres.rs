@@ -35,10 +35,10 @@ pub(super) fn apply_settings(
         None => percent_decode(path.strip_prefix('/').unwrap_or(path)),
     };
     if database.is_empty() {
-        let problem = "the URL names no database";
+        let problem = "the URL has no database name";
         return Err(BackendUrlError::new(
             problem,
-            "write postgres://HOST/DATABASE",
+            "use postgres://HOST/DATABASE",
         ));
     }
 
@@ -99,8 +99,8 @@ fn resolve_servers(
     }
 
     if hosts.iter().any(String::is_empty) {
-        let remedy = "write postgres://HOST/DATABASE, or add ?host=/DIRECTORY for a Unix socket";
-        return Err(BackendUrlError::new("the URL names no host", remedy));
+        let remedy = "use postgres://HOST/DATABASE, or add ?host=/DIRECTORY for a Unix socket";
+        return Err(BackendUrlError::new("the URL has no host", remedy));
     }
     if let [only] = ports[..] {
         ports = vec![only; hosts.len()];
@@ -108,7 +108,7 @@ fn resolve_servers(
         let problem = "the URL has different numbers of hosts and ports";
         return Err(BackendUrlError::new(
             problem,
-            "give one port, or one for each host",
+            "specify a single port, or one per host",
         ));
     }
 
@@ -177,11 +177,13 @@ fn apply_tls(
         }
         None => "require",
         Some("disable") if is_required => {
-            let problem =
-                format!("{described_mode} contradicts a parameter or a variable that needs TLS");
+            let problem = format!(
+                "{described_mode} conflicts with a parameter or environment variable that \
+                 requires TLS"
+            );
             return Err(BackendUrlError::new(
                 problem,
-                "write sslmode=require in the URL",
+                "set sslmode=require in the URL",
             ));
         }
         // A default must not contradict a field `tls` that `--set` adds.
@@ -193,7 +195,7 @@ fn apply_tls(
                 format!(
                     "{described_mode} is not supported, because Pawl never falls back to plain text"
                 ),
-                "write ?sslmode=require or ?sslmode=disable in the URL",
+                "set ?sslmode=require or ?sslmode=disable in the URL",
             ));
         }
     };

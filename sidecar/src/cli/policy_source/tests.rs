@@ -120,14 +120,18 @@ fn refusals_name_the_field_and_never_the_password() {
         (
             "mysql://u:hunter2@h",
             "",
-            "write memory, kubernetes, redis://",
+            "expected memory, kubernetes, redis://",
         ),
-        ("redis:u:hunter2@h", "", "not the URL of a backend"),
-        ("sentinel:a,b", "", "not the URL of a backend"),
-        ("redis://u:a/hunter2@h", "", "percent-encoded"),
-        ("redis://u:a?hunter2=@h", "", "percent-encoded"),
+        ("redis:u:hunter2@h", "", "unrecognized backend URL"),
+        ("sentinel:a,b", "", "unrecognized backend URL"),
+        ("redis://u:a/hunter2@h", "", "percent-encode"),
+        ("redis://u:a?hunter2=@h", "", "percent-encode"),
         ("redis://u:hunter2", "", "the URL must be redis://"),
-        ("redlock:u:hunter2@a,u:other@b,c", "", "different logins"),
+        (
+            "redlock:u:hunter2@a,u:other@b,c",
+            "",
+            "different credentials",
+        ),
         ("redlock:u:hunter2@a,b", "", "spec.backend.redlock.nodes"),
         ("postgres://h/db?sslmode=prefer", "", "?sslmode=require"),
         ("redis://169.254.169.254", "", "metadata service"),
@@ -136,8 +140,8 @@ fn refusals_name_the_field_and_never_the_password() {
             "backend.redis.url=redis://:hunter2@h",
             "must not contain a password",
         ),
-        ("redis://h", "redis://:hunter2@h?a=b", "write FIELD=VALUE"),
-        ("redis://h", "lease.ttl", "write FIELD=VALUE"),
+        ("redis://h", "redis://:hunter2@h?a=b", "use FIELD=VALUE"),
+        ("redis://h", "lease.ttl", "use FIELD=VALUE"),
         (
             "redis://h",
             "lease.tll=1s",
@@ -304,11 +308,11 @@ fn a_url_whose_meaning_cannot_be_kept_is_refused_without_its_password() {
         ("postgres://h/db?channel_binding=requir", "unknown value"),
         (
             "postgres://h/db?channel_binding=require&sslmode=disable",
-            "contradicts",
+            "conflicts with",
         ),
         (
             "postgres://h/db?target_session_attrs=standby",
-            "need the primary",
+            "require the primary",
         ),
         (
             "postgres://h/db?sslrootcert=/none",
@@ -316,13 +320,13 @@ fn a_url_whose_meaning_cannot_be_kept_is_refused_without_its_password() {
         ),
         (
             "postgres://h/db?sslrootcert=system&sslmode=disable",
-            "contradicts",
+            "conflicts with",
         ),
         ("postgres://h/my%20db", "the database name may contain"),
-        ("postgres://h", "names no database"),
-        ("postgres:///db", "names no host"),
-        ("redis://h?db=1&db=2", "parameter db twice"),
-        ("redis://h/1?db=2", "another in the parameter db"),
+        ("postgres://h", "has no database name"),
+        ("postgres:///db", "has no host"),
+        ("redis://h?db=1&db=2", "duplicate db parameter"),
+        ("redis://h/1?db=2", "specify different databases"),
         ("rediss://h?ssl_cert_reqs=none", "always verified"),
     ] {
         let error = build(url, &[]).unwrap_err();

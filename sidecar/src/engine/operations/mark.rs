@@ -164,7 +164,7 @@ impl Engine {
                     policy = %policy.name(),
                     key = self.state().leases.losses.format_key(&key),
                     occurrences,
-                    "forgot the runs of a key on request"
+                    "removed the mark of a key on request"
                 );
                 Ok(occurrences)
             }

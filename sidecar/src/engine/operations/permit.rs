@@ -86,7 +86,7 @@ impl Engine {
         let base = match keys {
             AcquireKeys::Multiple(_) => return conflict("keys"),
             _ if options.once.is_some() => return conflict("once"),
-            _ if options.mode == LockMode::Shared => return conflict("the mode shared"),
+            _ if options.mode == LockMode::Shared => return conflict("shared mode"),
             AcquireKeys::One(base) => base,
         };
         policy.settings().check_key_allowed(&base)?;

@@ -26,7 +26,7 @@ const MAX_COMPETING_CALLS: usize = 8;
 pub(crate) fn queue_timeout_error(has_progress: bool) -> BackendError {
     let error = BackendError::not_applied(
         ErrorCategory::Unavailable,
-        "the call was not sent, because too many others are waiting for the backend's response",
+        "the request was not sent, because too many requests to the backend are pending",
     );
     if has_progress {
         error.with_reason(BackendError::QUEUE_TOO_LONG)

@@ -111,8 +111,8 @@ const fn default_reason(category: ErrorCategory) -> &'static str {
 impl fmt::Display for BackendHealth {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Unknown => f.write_str("the backend was not contacted yet"),
-            Self::Ready(_) => f.write_str("the backend responds"),
+            Self::Unknown => f.write_str("the backend has not been contacted yet"),
+            Self::Ready(_) => f.write_str("the backend is responding"),
             Self::Unsafe(findings) => {
                 let fatal = findings.iter().filter(|finding| finding.is_fatal);
                 let messages: Vec<&str> = fatal.map(|finding| &*finding.message).collect();

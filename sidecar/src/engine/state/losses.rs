@@ -90,7 +90,7 @@ impl LossLog {
     pub(crate) fn report_suppressed(&mut self) {
         let suppressed = std::mem::take(&mut self.suppressed);
         if suppressed > 0 {
-            tracing::warn!(suppressed, "lost more leases than the log shows");
+            tracing::warn!(suppressed, "suppressed warnings about more lost leases");
         }
     }
 

@@ -201,8 +201,8 @@ impl PolicySecrets {
         let mut message = self.replace_paths(error);
         // The kubelet mounts nothing for a missing Secret, so the two cases look the same.
         if matches!(error, SecretError::Missing { .. }) && is_in_pod() {
-            message += ", or the Secret does not exist: create it or correct the policy, and \
-                        restart pods that are older than the policy's reference to this Secret or key";
+            message += ", or the Secret does not exist: create it or fix the policy, and restart \
+                        any pods created before the policy referenced this Secret or key";
         }
         SecretKeyError(message)
     }
@@ -240,7 +240,8 @@ impl PolicySecrets {
         self.dir.clone().ok_or_else(|| OpenError {
             reason: reasons::SECRET_MISSING,
             message: format!(
-                "the policy {} names Secrets, and the sidecar was started without --secrets DIR",
+                "the policy {} references Secrets, but the sidecar was started without --secrets \
+                 DIR",
                 self.config.policy
             ),
         })

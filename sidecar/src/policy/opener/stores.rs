@@ -46,7 +46,9 @@ pub(super) fn open_etcd(
 
     Ok(Arc::new(opened.map_err(|url| OpenError {
         reason: reasons::INVALID,
-        message: format!("spec.backend.etcd: {url} is not http://host:port or https://host:port"),
+        message: format!(
+            "spec.backend.etcd: {url} must have the form http://host:port or https://host:port"
+        ),
     })?))
 }
 
@@ -153,8 +155,9 @@ fn identity_hosts(
     if tls.server_name.is_some() {
         return Err(OpenError {
             reason: reasons::INVALID,
-            message: "spec.backend.bucket.tls.serverName: the pod's cloud identity goes only to a \
-                      server that proves its own name: remove it, or set credentialsSecretRef"
+            message: "spec.backend.bucket.tls.serverName: cannot be used with the pod's cloud \
+                      identity, which is only sent to a server whose certificate matches its host \
+                      name; remove it, or set credentialsSecretRef"
                 .to_owned(),
         });
     }
@@ -179,11 +182,11 @@ fn login_source(
     };
     let no_username = match secret_ref {
         Some(secret) => format!(
-            "the Secret {} has no key username: name its key in credentialsSecretRef.usernameKey, \
-             or the user in credentialsSecretRef.username",
+            "the Secret {} has no username key; set credentialsSecretRef.usernameKey or \
+             credentialsSecretRef.username",
             secret.name
         ),
-        None => "the backend's URL has a password, but no user name".to_owned(),
+        None => "the backend's URL has a password but no username".to_owned(),
     };
 
     Ok(Arc::new(move || {

@@ -52,7 +52,7 @@ impl RestartTracker {
             return;
         };
 
-        tracing::info!(%started, "the application was restarted: leases of its earlier processes end after their ttl");
+        tracing::info!(%started, "the application was restarted: the leases of its previous processes will expire after their ttl");
         engine.record_owner_restart(since);
     }
 

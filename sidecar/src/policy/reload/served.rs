@@ -14,7 +14,7 @@ use crate::engine::{ApplyResult, PolicyFileError};
 
 /// Tells the user of a sidecar without an operator how to move a policy safely.
 const STANDALONE_HINT: &str =
-    "without an operator, take the file away until no sidecar shows the policy in /status";
+    "without an operator, remove the file until no sidecar shows the policy in /status";
 
 /// The version of each policy that the engine last accepted.
 #[derive(Debug, Default)]
@@ -130,7 +130,8 @@ fn move_violations(last: &LoadedPolicy, next: &LoadedPolicy) -> Vec<String> {
     // The API server does not allow a namespace to change, but a file can be edited freely.
     if is_correctness && last.settings.namespace != next.settings.namespace {
         messages.push(
-            "metadata.namespace: must stay as it is with purpose Correctness, since keys are kept apart by it"
+            "metadata.namespace: cannot be changed with purpose Correctness, because keys are \
+             scoped by namespace"
                 .to_owned(),
         );
     }

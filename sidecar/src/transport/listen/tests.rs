@@ -42,7 +42,10 @@ async fn a_stale_socket_is_replaced_and_one_in_use_is_not() {
     let error = listen_unix(&path, FileAccess::Group)
         .unwrap_err()
         .to_string();
-    assert!(error.contains("another process listens there"), "{error}");
+    assert!(
+        error.contains("another process is already listening on it"),
+        "{error}"
+    );
 
     drop(listener);
     assert!(!path.exists());

@@ -106,7 +106,7 @@ async fn the_operator_may_change_only_its_own_metadata_of_pods(harness: &ChartHa
 
     let pods: Api<Pod> = Api::namespaced(harness.client_as(OPERATOR_ACCOUNT), "shop");
     let annotate = |name: &str, value: Value| json!({"metadata": {"annotations": {name: value}}});
-    let other_annotation_error = "may change no annotation of a pod but pawl.dev/policy-sum";
+    let other_annotation_error = "may not change pod annotations other than pawl.dev/policy-sum";
 
     // Use a new value for each attempt, in case one is accepted before the policy is enforced.
     let attempts = std::cell::Cell::new(0);
@@ -135,7 +135,7 @@ async fn the_operator_may_change_only_its_own_metadata_of_pods(harness: &ChartHa
     // The leader's label can be set only beside its annotation, but can always be removed.
     let admin: Api<Pod> = Api::namespaced(harness.server.client(), "shop");
     let label = |name: &str, value: Value| json!({"metadata": {"labels": {name: value}}});
-    let other_label_error = "may change no label of a pod but pawl.dev/leading";
+    let other_label_error = "may not change pod labels other than pawl.dev/leading";
     for (leader, leading) in [(json!("p/k"), json!("true")), (Value::Null, Value::Null)] {
         merge_patch(&admin, "bound", annotate("pawl.dev/leader", leader))
             .await
@@ -148,7 +148,7 @@ async fn the_operator_may_change_only_its_own_metadata_of_pods(harness: &ChartHa
         assert!(rejection.unwrap_err().contains(other_label_error));
     }
 
-    let other_field_error = "may change nothing of a pod but its own annotations";
+    let other_field_error = "may only change its own annotations";
     for (name, patch, expected) in [
         (
             "bound",
@@ -325,7 +325,7 @@ async fn the_operator_may_write_its_own_config_maps(harness: &ChartHarness) {
     let rejection = update("pawl-policy-taken")
         .await
         .expect_err("the object belongs to another owner");
-    assert!(rejection.contains("that it made"), "{rejection}");
+    assert!(rejection.contains("that it created"), "{rejection}");
     let rejection = maps
         .delete("pawl-policy-taken", &DeleteParams::default())
         .await;
@@ -333,7 +333,7 @@ async fn the_operator_may_write_its_own_config_maps(harness: &ChartHarness) {
         rejection
             .expect_err("the object belongs to another owner")
             .to_string()
-            .contains("that it made")
+            .contains("that it created")
     );
 
     maps.delete("pawl-policy-p", &DeleteParams::default())
@@ -411,7 +411,11 @@ async fn the_check_may_only_create_pods_in_a_dry_run(harness: &ChartHarness) {
             result.map(|_| ()).map_err(|error| error.to_string())
         }
     };
-    retry_until_rejected(create, "the check of Pawl's webhook may change nothing").await;
+    retry_until_rejected(
+        create,
+        "the Pawl webhook check may only make dry-run requests",
+    )
+    .await;
 
     let pod: Pod = serde_json::from_value(pod("tried", &json!({}))).expect("a valid pod");
     let dry_run = PostParams {

@@ -13,7 +13,7 @@ use super::{
     accounts::{OPERATOR_ACCOUNT, merge_patch, retry_until_rejected},
 };
 
-const REJECTION: &str = "only the operator of Pawl may write";
+const REJECTION: &str = "only the Pawl operator may write";
 const NAME: &str = "pawl-policy-guarded";
 
 /// Tries to create a ConfigMap as the administrator, in a dry run.

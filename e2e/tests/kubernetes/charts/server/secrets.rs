@@ -13,7 +13,7 @@ use super::{
     accounts::{merge_patch, retry_until_rejected},
 };
 
-const REJECTION: &str = "you need the right to get the Secret";
+const REJECTION: &str = "you need permission to get the Secret";
 
 /// Lets the user `editor` write policies, and read only the Secret `own`.
 async fn bind_editor(harness: &ChartHarness) {

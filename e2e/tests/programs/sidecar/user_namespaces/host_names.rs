@@ -122,7 +122,7 @@ fn a_name_with_a_final_dot_matches_a_certificate_without_one() {
     let url = format!("rediss://server.test.:{}", server.tls_port());
     let backend = json!({"redis": {"url": url}});
     let lines = check(&[backend], "", &authority.certificate());
-    assert!(lines[0].contains("which grants locks"), "{lines:?}");
+    assert!(lines[0].contains("which is ready"), "{lines:?}");
 }
 
 #[test]

@@ -11,7 +11,7 @@ record AcquireRequest(String policy, List<String> keys, LockOptions options, boo
   AcquireRequest {
     keys = List.copyOf(keys).stream().distinct().toList();
     if (keys.isEmpty()) {
-      throw InvalidException.key("the list of keys is empty; give at least one key");
+      throw InvalidException.key("the list of keys is empty; pass at least one key");
     }
     for (String key : keys) {
       if (!UTF_8.newEncoder().canEncode(key)) {

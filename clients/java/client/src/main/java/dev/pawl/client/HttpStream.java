@@ -139,14 +139,18 @@ final class HttpStream implements LeaseStream, Exchange.StreamReader {
       isFailing = false;
     } else if (name.equals("failing") && !isFailing) {
       isFailing = true;
-      warnOfFailure(Wire.text(data, "detail").orElse("the sidecar gives no reason"));
+      warnOfFailure(Wire.text(data, "detail").orElse("the sidecar gave no reason"));
     }
     Wire.decodeEvent(name, data).ifPresent(listener);
   }
 
   /** The log may block, and this thread reads the streams of all leases. */
   private void warnOfFailure(String detail) {
-    String message = "still waiting for " + request.describeKeys() + ", but calls fail: " + detail;
+    String message =
+        "still waiting for "
+            + request.describeKeys()
+            + ", but backend calls are failing: "
+            + detail;
     Threads.runHandler(() -> LOG.log(WARNING, message));
   }
 

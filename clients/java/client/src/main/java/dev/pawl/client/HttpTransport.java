@@ -95,7 +95,8 @@ final class HttpTransport implements Transport {
   }
 
   String describeFailure(Throwable error) {
-    return "the sidecar at %s does not respond (%s); check that it runs, and that PAWL_URL is its address"
+    return ("the sidecar at %s is not responding (%s); "
+            + "check that it is running and that PAWL_URL is its address")
         .formatted(url, error);
   }
 

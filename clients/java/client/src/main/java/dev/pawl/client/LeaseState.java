@@ -33,7 +33,7 @@ final class LeaseState {
   private static final Event.Ended DEADLINE =
       new Event.Ended(
           "deadline",
-          "no time is left: no renewal came, maxHold ends, "
+          "the lease ran out of time: no renewal arrived, maxHold is expiring, "
               + "or this process's wall clock is ahead of the sidecar's");
   private static final Optional<String> NOT_MARKED = Optional.of(Event.Ended.RELEASED.detail());
   private static final System.Logger LOG = System.getLogger(LeaseState.class.getName());
@@ -250,7 +250,7 @@ final class LeaseState {
     if (failure.isPresent()) {
       throw new UnavailableException(
           "not_marked",
-          "the work succeeded, but may run again, because its mark failed: " + failure.get());
+          "the work succeeded but was not marked as done, and may run again: " + failure.get());
     }
   }
 
@@ -431,7 +431,7 @@ final class LeaseState {
   private LostException lostError() {
     Event.Ended end = requireNonNullElse(loss, Event.Ended.RELEASED);
     String message =
-        "the lock on " + describeKeys() + " is lost (" + end.reason() + "): " + end.detail();
+        "the lock on " + describeKeys() + " was lost (" + end.reason() + "): " + end.detail();
     return new LostException(message, end.reason());
   }
 }

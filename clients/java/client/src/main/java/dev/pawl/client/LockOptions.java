@@ -194,7 +194,7 @@ public final class LockOptions {
     for (Option<?> option : values.keySet()) {
       if (!Option.COMMON.contains(option) && !List.of(allowed).contains(option)) {
         throw InvalidException.field(
-            operation + " does not have the option " + option + "; remove it");
+            operation + " does not support the option " + option + "; remove it");
       }
     }
   }

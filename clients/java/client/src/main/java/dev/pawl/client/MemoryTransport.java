@@ -185,7 +185,7 @@ final class MemoryTransport implements Transport {
     request.keys().forEach(MemoryTransport::validateKey);
     if (request.keys().size() > MAX_KEYS) {
       throw InvalidException.field(
-          "a lease has at most " + MAX_KEYS + " keys, but got " + request.keys().size());
+          "a lease can have at most " + MAX_KEYS + " keys, but got " + request.keys().size());
     }
 
     LockOptions options = request.options();
@@ -193,7 +193,8 @@ final class MemoryTransport implements Transport {
       options.get(option).ifPresent(value -> requireRange(option, value, MIN_TTL, Durations.MAX));
     }
     if (options.isSet(Option.SHARED) && options.get(Option.MIN_HOLD).isPresent()) {
-      throw InvalidException.field("minHold needs an exclusive lease; remove it or shared");
+      throw InvalidException.field(
+          "minHold requires an exclusive lease; remove either it or shared");
     }
     if (request.isOnce()) {
       validateRun(options);
@@ -210,9 +211,9 @@ final class MemoryTransport implements Transport {
       throw InvalidException.key(
           "the key \""
               + key
-              + "\" is refused: a key has 1 to "
+              + "\" is invalid: a key must have 1 to "
               + MAX_KEY_BYTES
-              + " bytes, no control characters, and no segment . or ..");
+              + " bytes, no control characters, and no . or .. segment");
     }
   }
 
@@ -222,7 +223,7 @@ final class MemoryTransport implements Transport {
           "permits must be from 1 to " + MAX_PERMITS + ", but is " + permits);
     }
     if (request.options().isSet(Option.SHARED) || request.keys().size() > 1) {
-      throw InvalidException.field("permits needs an exclusive lease of one key");
+      throw InvalidException.field("permits requires an exclusive lease on a single key");
     }
 
     // The gate, for which the sidecar's waiters queue, has a longer key than any permit.
@@ -238,7 +239,7 @@ final class MemoryTransport implements Transport {
   private static void validateRun(LockOptions options) {
     Optional<String> occurrence = options.get(Option.OCCURRENCE);
     if (occurrence.filter(String::isEmpty).isPresent()) {
-      throw InvalidException.field("occurrence is empty; name the run, or leave it out");
+      throw InvalidException.field("occurrence is empty; name the run, or omit it");
     }
     if (occurrence.orElse("").getBytes(UTF_8).length > MAX_OCCURRENCE_BYTES) {
       throw InvalidException.field(
@@ -247,7 +248,7 @@ final class MemoryTransport implements Transport {
 
     Optional<Duration> keep = options.get(Option.KEEP);
     if (occurrence.isEmpty() && keep.isEmpty()) {
-      throw InvalidException.field("keep is required without an occurrence");
+      throw InvalidException.field("keep is required if no occurrence is given");
     }
     Duration maxKeep = occurrence.isEmpty() ? MAX_KEEP_WITHOUT_OCCURRENCE : MAX_KEEP;
     keep.ifPresent(value -> requireRange(Option.KEEP, value, MIN_KEEP, maxKeep));
@@ -264,7 +265,7 @@ final class MemoryTransport implements Transport {
 
   private static UnavailableException failure() {
     return new UnavailableException(
-        "backend_unavailable", "the test double fails until recover() is called");
+        "backend_unavailable", "simulated outage in the test double; call recover() to end it");
   }
 
   /** A waiter, a lease, or a key that a test holds. */

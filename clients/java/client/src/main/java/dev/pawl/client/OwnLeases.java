@@ -30,9 +30,9 @@ final class OwnLeases {
       if (own != null && own.lease.seemsHeld() && !(own.isShared && options.isSet(Option.SHARED))) {
         LOG.log(
             WARNING,
-            "this thread waits for "
+            "this thread is waiting for "
                 + key
-                + ", which it holds itself; locks are not re-entrant, so pass the lease to the"
+                + ", which it already holds; locks are not re-entrant, so pass the lease to the"
                 + " code that needs it",
             new Throwable("the second acquire"));
       }

@@ -251,7 +251,8 @@ public final class PawlClient implements AutoCloseable {
     if (Thread.currentThread().isInterrupted()) {
       run.close();
       Thread.interrupted();
-      throw new InterruptedException("the run of " + key + " is not marked, and may run again");
+      throw new InterruptedException(
+          "the run of " + key + " was not marked as done, and may run again");
     }
 
     run.markDone();
@@ -375,7 +376,10 @@ public final class PawlClient implements AutoCloseable {
   }
 
   private static void pauseCampaign(String key, PawlException error) throws InterruptedException {
-    LOG.log(WARNING, "campaigning for " + key + " again: " + error.getMessage(), error.getCause());
+    LOG.log(
+        WARNING,
+        "retrying leader election for " + key + ": " + error.getMessage(),
+        error.getCause());
     Threads.sleep(CAMPAIGN_DELAY);
   }
 

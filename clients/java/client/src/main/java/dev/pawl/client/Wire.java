@@ -97,7 +97,7 @@ final class Wire {
           });
     } catch (RuntimeException e) {
       // The exception may quote the data, which contains the lease id.
-      return Optional.of(Event.Ended.disconnected("the event " + name + " is malformed"));
+      return Optional.of(Event.Ended.disconnected("malformed " + name + " event"));
     }
   }
 
@@ -109,7 +109,7 @@ final class Wire {
   /** Converts an error response. The status decides, so that new codes need no new client. */
   static PawlException decodeError(int status, JsonObject problem) {
     String code = text(problem, "code").orElse("http_" + status);
-    String detail = text(problem, "detail").orElse("the response has the status " + status);
+    String detail = text(problem, "detail").orElse("unexpected HTTP status " + status);
     String reason = text(problem, "reason").orElse(code);
 
     if (status == 423) {

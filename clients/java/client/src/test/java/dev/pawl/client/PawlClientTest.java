@@ -25,7 +25,7 @@ class PawlClientTest {
   void anOptionOfAnotherOperationIsRefused() {
     assertThatThrownBy(() -> pawl.tryLock("k", DEFAULTS.withWait(Duration.ofSeconds(1))))
         .isInstanceOf(InvalidException.class)
-        .hasMessageContaining("tryLock does not have the option wait");
+        .hasMessageContaining("tryLock does not support the option wait");
     assertThatThrownBy(() -> pawl.lock("k", DEFAULTS.withOccurrence("today")))
         .isInstanceOf(InvalidException.class);
     assertThatThrownBy(() -> pawl.lead("k", DEFAULTS.withShared(true), lease -> {}))
@@ -71,7 +71,7 @@ class PawlClientTest {
     assertThat(warnings).isEmpty();
 
     assertThatThrownBy(() -> pawl.lock("own", brief)).isInstanceOf(HeldException.class);
-    assertThat(warnings).singleElement().asString().contains("own, which it holds itself");
+    assertThat(warnings).singleElement().asString().contains("own, which it already holds");
     own.close();
     log.setFilter(null);
   }

@@ -144,7 +144,8 @@ public final class PawlLockProvider implements ExtensibleLockProvider {
     String name = configuration.getName();
     boolean wasSlow = System.nanoTime() - requestedAt >= MIN_SLOW_ACQUIRE.toNanos();
     if (wasSlow && timeUntil(configuration.getLockAtMostUntil()).isZero()) {
-      LOG.log(WARNING, "skipping " + name + ", because its acquire has outlasted lockAtMostFor");
+      LOG.log(
+          WARNING, "skipping " + name + ", because acquiring it took longer than lockAtMostFor");
       try {
         run.close();
       } catch (LostException lost) {
@@ -268,7 +269,7 @@ public final class PawlLockProvider implements ExtensibleLockProvider {
           () ->
               "the lock "
                   + lockConfiguration.getName()
-                  + " has reached lockAtMostFor while its task still runs");
+                  + " reached lockAtMostFor while its task is still running");
     }
 
     /**

@@ -132,7 +132,7 @@ public final class PawlLockRegistry implements LockRegistry<Lock> {
 
     @Override
     public Condition newCondition() {
-      throw new UnsupportedOperationException("a distributed lock has no conditions");
+      throw new UnsupportedOperationException("distributed locks do not support conditions");
     }
 
     private boolean acquire(Duration wait) throws InterruptedException {
