@@ -64,7 +64,7 @@ groups:
         annotations:
           summary: A lock of {{ $labels.namespace }}/{{ $labels.policy }} seems stuck
           description: >-
-            Callers are piling up, or have used more than half of their wait. Find the holder with
+            Waiters are piling up, or have used over half of their wait time. Find the holder with
             `kubectl pawl locks -n {{ $labels.namespace }}`.
           runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlwaitersstuck
       - alert: PawlLimitReached
@@ -74,9 +74,9 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: Sidecars refuse locks of {{ $labels.namespace }}/{{ $labels.policy }} with 429
+          summary: Sidecars are rejecting requests for {{ $labels.namespace }}/{{ $labels.policy }} with 429
           description: >-
-            Too many keys are held, or too many callers wait. Find out why locks are not released,
+            Too many keys are held, or too many callers are waiting. Find out why locks are not released,
             or raise keys.maxHeld or keys.maxWaiters.
           runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawllimitreached
 
@@ -92,10 +92,10 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: Requests to the backend of {{ $labels.namespace }}/{{ $labels.policy }} fail
+          summary: Requests to the backend of {{ $labels.namespace }}/{{ $labels.policy }} are failing
           description: >-
             {{ $value | humanizePercentage }} of the requests to {{ $labels.backend }} fail, so
-            locks may be refused or lost. The label reason of pawl_backend_errors_total shows the
+            locks may be refused or lost. The reason label of pawl_backend_errors_total shows the
             cause.
           runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlbackendfailing
       - alert: PawlBackendDown
@@ -119,11 +119,11 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: The backend of {{ $labels.namespace }}/{{ $labels.policy }} grants no locks while it recovers
+          summary: The backend of {{ $labels.namespace }}/{{ $labels.policy }} is recovering and cannot grant locks
           description: >-
             {{ $labels.backend }} may have lost locks in a crash, a failover or a restore, so Pawl
             waits until those have expired. The pause ends by itself, at the time in the policy's
-            condition BackendReady.
+            BackendReady condition.
           runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlbackendrecovering
       - alert: PawlBackendMisconfigured
         expr: |
@@ -137,7 +137,7 @@ groups:
           summary: The backend of {{ $labels.namespace }}/{{ $labels.policy }} is misconfigured
           description: >-
             Sidecars cannot use {{ $labels.backend }} ({{ $labels.reason }}), and retries do not
-            help. The policy's condition BackendReady names the password, certificate, permission or
+            help. The policy's BackendReady condition names the password, certificate, permission or
             setting to fix.
           runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlbackendmisconfigured
       - alert: PawlBackendSlow
@@ -164,10 +164,10 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: A sidecar refused a policy in {{ $labels.namespace }}
+          summary: A sidecar rejected a policy in {{ $labels.namespace }}
           description: >-
             The sidecar of the pod {{ $labels.pod }} cannot load a policy, and keeps its last valid
-            version. Its log says why. After an upgrade of Pawl, restart the pod.
+            version. See its log for the reason. If you have upgraded Pawl, restart the pod.
           runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlpolicyrefused
       - alert: PawlPolicyNotPropagated
         expr: |
@@ -179,7 +179,7 @@ groups:
           summary: Sidecars use different versions of {{ $labels.namespace }}/{{ $labels.policy }}
           description: >-
             Generation {{ $value | printf "%.0f" }} of the policy has not reached all pods after
-            five minutes. The policy's condition Propagated names them.
+            five minutes. The policy's Propagated condition lists them.
           runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlpolicynotpropagated
 
   - name: pawl.operator
@@ -216,10 +216,10 @@ groups:
         labels:
           severity: warning
         annotations:
-          summary: '{{ $value | printf "%.0f" }} pods name a policy and have no sidecar'
+          summary: '{{ $value | printf "%.0f" }} pods reference a policy but have no sidecar'
           description: >-
-            These pods cannot take locks, because Pawl's webhook did not see their creation. The
-            policy's condition Propagated names them. Delete them, so that they are created with a
+            These pods cannot take locks, because they were created without Pawl's webhook. The
+            policy's Propagated condition lists them. Delete them, so that they are created with a
             sidecar.
           runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlsidecarsmissing
       - alert: PawlCertificateExpiring
