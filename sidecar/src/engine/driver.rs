@@ -226,6 +226,10 @@ impl EngineState {
         let (key, event) = match event {
             BackendEvent::Wanted { key, remote_waiter } => (key, SlotEvent::Wanted(remote_waiter)),
             BackendEvent::MayBeFree { key } => (key, SlotEvent::MayBeFree),
+            // The slot may not know yet that it has missed messages, and would trust a forged one.
+            BackendEvent::Granted { key, .. } if !self.broadcasts.is_empty() => {
+                (key, SlotEvent::MayBeFree)
+            }
             BackendEvent::Granted {
                 key,
                 hold,

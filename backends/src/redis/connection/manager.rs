@@ -65,7 +65,11 @@ impl Dialer for RedisDialer {
         closed: &CancellationToken,
     ) -> Result<RedisSocket, BackendError> {
         let endpoint = &self.endpoint;
-        let subscription = self.subscription.as_ref();
+        let is_reconnect = self.has_connected.load(Ordering::Relaxed);
+        let is_muted = Arc::new(AtomicBool::new(is_reconnect));
+        let subscription = self.subscription.clone();
+        let subscription = subscription.map(|it| it.muted_while(Arc::clone(&is_muted)));
+        let subscription = subscription.as_ref();
 
         let dialed = async {
             match &endpoint.address {
@@ -85,16 +89,34 @@ impl Dialer for RedisDialer {
         let socket = dialed.map_err(timeout_error)??;
         tracing::debug!(server = %socket.server_name, "connected to the Redis server");
 
-        let is_reconnect = self.has_connected.swap(true, Ordering::Relaxed);
-        if is_reconnect && let Some(subscription) = subscription {
+        // No message may precede the news that others were lost, or a forged handover could take
+        // the place of a lost one.
+        self.has_connected.store(true, Ordering::Relaxed);
+        if is_reconnect && let Some(subscription) = &self.subscription {
             (subscription.notify)(SubscriptionEvent::Resubscribed);
         }
+        is_muted.store(false, Ordering::Relaxed);
 
         Ok(socket)
     }
 
     async fn probe(connection: &RedisConnection) -> bool {
         connection.call(Cmd::new().arg("TIME")).await.is_ok()
+    }
+}
+
+impl ChannelSubscription {
+    /// Returns a subscription that drops its events while `is_muted` is set.
+    fn muted_while(self, is_muted: Arc<AtomicBool>) -> Self {
+        let Self { channel, notify } = self;
+        Self {
+            channel,
+            notify: Arc::new(move |event| {
+                if !is_muted.load(Ordering::Relaxed) {
+                    notify(event);
+                }
+            }),
+        }
     }
 }
 

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use pawl_lock::{
     Deadline, HoldId,
-    backend::{AcquireRequest, AcquireResponse, BusyInfo},
+    backend::{AcquireRequest, AcquireResponse, BackendError, BusyInfo, ErrorCategory},
     lease::{LockMode, QueueOrder, RenewMode},
     slot::{BackendCall, CallResponse, SlotAction, SlotEvent},
 };
@@ -307,6 +307,22 @@ fn an_id_that_may_have_been_published_authenticates_no_handover() {
             BackendCall::Acquire(_)
         ));
     }
+}
+
+/// The forged message may arrive before the slot learns of the reconnect.
+#[test]
+fn an_attempt_whose_poll_has_failed_confirms_a_handover() {
+    let (mut harness, request) = queued_waiter();
+    harness.advance_ms(11_000).handle(SlotEvent::Tick);
+    let (call_id, _) = harness.take_call();
+    let refused = BackendError::not_applied(ErrorCategory::Connection, "connection refused");
+    harness.respond(call_id, CallResponse::Acquire(Err(refused)));
+
+    harness.handle(handover_event(request.hold, 1));
+    assert!(matches!(
+        harness.take_backend_call(),
+        BackendCall::Acquire(_)
+    ));
 }
 
 #[test]

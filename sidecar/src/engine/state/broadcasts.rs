@@ -2,7 +2,7 @@
 //!
 //! There may be a hundred thousand slots, so an event reaches them over several iterations of the
 //! event loop. This is safe, because the backend itself learns of such an event only some time
-//! after its cause. No lease depends on when a slot is told.
+//! after its cause. Only a handover must not overtake such an event.
 
 use std::{collections::VecDeque, rc::Rc};
 
@@ -38,6 +38,11 @@ impl BroadcastQueue {
         if !is_duplicate {
             self.waiting.push_back((event, Rc::clone(backend)));
         }
+    }
+
+    /// Returns whether all events have been delivered.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.current.is_none() && self.waiting.is_empty()
     }
 
     /// Returns the next slot and the event to send to it, or `None` if all events are delivered.
