@@ -46,9 +46,8 @@ impl UndoGuard {
         }
     }
 
-    /// Undoes the node's grant, and returns whether the node confirmed that `within` this time.
-    /// Cancel safe.
-    async fn undo(mut self, within: Duration) -> bool {
+    /// Undoes the node's grant, and returns whether the node confirmed that. Cancel safe.
+    async fn undo(mut self) -> bool {
         let undo = async {
             let connection = self.nodes.node(self.index).connection().await?;
             self.stage = UndoStage::Sent;
@@ -56,7 +55,7 @@ impl UndoGuard {
             scripts.undo_grant(&connection, &self.request).await
         };
 
-        let is_undone = matches!(timeout(within, undo).await, Ok(Ok(())));
+        let is_undone = matches!(timeout(BACKGROUND_TIMEOUT, undo).await, Ok(Ok(())));
         if is_undone {
             self.settle();
         }
@@ -104,8 +103,14 @@ where
     // These undos are not left to a background task, because the calls to one silent node can use up
     // all of those.
     let granted = granting_nodes.into_iter().map(guard);
-    let results = join_all(granted.map(|guard| guard.undo(node_timeout))).await;
-    results.into_iter().all(|is_undone| is_undone)
+    let mut undos = Box::pin(join_all(granted.map(UndoGuard::undo)));
+    if let Ok(results) = timeout(node_timeout, &mut undos).await {
+        return results.into_iter().all(|is_undone| is_undone);
+    }
+
+    // A late confirmation still lets the node vote on the attempt again.
+    nodes.spawn_background(async move { drop(undos.await) });
+    false
 }
 
 /// Waits for the remaining votes, and undoes those that are grants.
@@ -121,9 +126,7 @@ where
             response = remaining.next(), if !guards.is_empty() => match response {
                 None => guards.clear(),
                 Some((node, response)) => match (guards.remove(&node), response.vote) {
-                    (Some(guard), Ok(AcquireResponse::Granted(_))) => {
-                        undos.push(guard.undo(BACKGROUND_TIMEOUT));
-                    }
+                    (Some(guard), Ok(AcquireResponse::Granted(_))) => undos.push(guard.undo()),
                     (Some(guard), _) => guard.settle(),
                     (None, _) => {}
                 },
