@@ -32,7 +32,7 @@ const MAX_LONE_ACQUIRES: usize = 2;
 
 /// Acquires and releases holds over the main connection.
 pub(super) struct HoldClient {
-    pub(super) manager: SessionManager,
+    manager: SessionManager,
     acquires: Batcher<TimedAcquire, BatchResult<AcquireResponse>>,
     polls: Batcher<TimedAcquire, BatchResult<AcquireResponse>>,
     lone_acquires: Semaphore,

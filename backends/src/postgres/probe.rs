@@ -53,6 +53,8 @@ pub(super) struct PostgresServerInfo {
     backend_pid: i64,
     /// The server's clock, in microseconds since the Unix epoch.
     server_us: i64,
+    /// When the server started, in the same unit. This tells two servers apart.
+    pub(super) started_us: i64,
     pub(super) is_read_only: bool,
     pub(super) has_tables: bool,
     /// The setting `max_locks_per_transaction`, which is one session's share of the lock table.
@@ -115,7 +117,8 @@ pub(super) fn server_info_sql(schema: &SchemaName) -> String {
                 to_regclass('{}.origin') IS NOT NULL, \
                 current_setting('fsync') = 'on', current_setting('full_page_writes') = 'on', \
                 current_setting('synchronous_standby_names') <> '', \
-                (SELECT count(*) FROM pg_stat_replication), current_setting('max_locks_per_transaction')::int8",
+                (SELECT count(*) FROM pg_stat_replication), current_setting('max_locks_per_transaction')::int8, \
+                (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::int8",
         schema.quoted()
     )
 }
@@ -135,6 +138,7 @@ pub(super) fn parse_server_info(rows: &[TextRow]) -> Result<PostgresServerInfo, 
         has_synchronous_standby: row.is_true(7)?,
         standby_count: row.get(8)?,
         max_locks: row.get(9)?,
+        started_us: row.get(10)?,
     })
 }
 
@@ -281,6 +285,7 @@ mod tests {
             version: 150_000,
             backend_pid: 1,
             server_us: 1,
+            started_us: 1,
             is_read_only: false,
             has_tables: true,
             max_locks: 64,

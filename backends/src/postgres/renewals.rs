@@ -31,6 +31,7 @@ use tokio_postgres::types::Type;
 use super::{
     calls::{EncodedWaiter, HoldResponse, RejectReason, SqlCall},
     connection::SqlParam,
+    connections::Connections,
     dialer::SessionManager,
     errors::PostgresError,
     key::{encode_key, encode_owner},
@@ -54,32 +55,20 @@ type HeartbeatsByTtl = Mutex<HashMap<Ttl, (HeartbeatRowId, Instant)>>;
 
 /// Renews holds.
 pub(super) struct RenewalClient {
-    /// The connection that carries only renewals. The maintenance opens it if it is needed.
-    pub(super) own_connection: SessionManager,
-    main_connection: SessionManager,
+    connections: Connections,
     heartbeats: Arc<HeartbeatsByTtl>,
     beats: Batcher<Ttl, Result<BeatResponse, BackendError>>,
     row_renewals: Batcher<(Ttl, Value), Result<HoldResponse, BackendError>>,
 }
 
 impl RenewalClient {
-    pub(super) fn new(own_connection: SessionManager, main_connection: SessionManager) -> Self {
+    pub(super) fn new(connections: Connections) -> Self {
         let beats = Batcher::serial(usize::MAX);
         Self {
-            own_connection,
-            main_connection,
+            connections,
             heartbeats: Arc::default(),
             row_renewals: Batcher::taking_turns_with(&beats),
             beats,
-        }
-    }
-
-    /// Returns the connection for the next call. A renewal never waits for its own one to be opened,
-    /// because the server may accept no further connection.
-    fn manager(&self) -> &SessionManager {
-        match self.own_connection.current() {
-            Some(_) => &self.own_connection,
-            None => &self.main_connection,
         }
     }
 
@@ -93,8 +82,8 @@ impl RenewalClient {
         &self,
         request: &RenewRequest,
     ) -> Result<RenewResponse, BackendError> {
-        let context = &self.main_connection.dialer().context;
-        self.main_connection.record_ttl(request.ttl.as_duration());
+        let context = &self.connections.main.dialer().context;
+        self.connections.main.record_ttl(request.ttl.as_duration());
 
         // A beat only extends exclusive holds. It cannot issue a new token, guarantee the
         // whole ttl, or record that a hold is vacant.
@@ -113,10 +102,11 @@ impl RenewalClient {
             return Box::pin(self.renew_row(request, Some(heartbeat))).await;
         }
 
-        let manager = self.manager().clone();
+        let connections = self.connections.clone();
         let heartbeats = Arc::clone(&self.heartbeats);
-        let send =
-            move |ttls: Vec<_>| async move { send_beats(&manager, &heartbeats, &ttls).await };
+        let send = move |ttls: Vec<_>| async move {
+            send_beats(connections.for_renewal(), &heartbeats, &ttls).await
+        };
         let beat = self.beats.submit(request.ttl, send).await;
         let (heartbeat, waiters) = &*beat.ok_or_else(BackendError::timeout)??;
 
@@ -153,7 +143,7 @@ impl RenewalClient {
         request: &RenewRequest,
         heartbeat: Option<HeartbeatRowId>,
     ) -> Result<RenewResponse, BackendError> {
-        let context = &self.main_connection.dialer().context;
+        let context = &self.connections.main.dialer().context;
         let row = json!({
             "key": encode_key(&request.key),
             "hold": request.hold.to_string(),
@@ -168,8 +158,8 @@ impl RenewalClient {
         });
 
         for _ in 0..MAX_LOCKED_ROW_TRIES {
-            let manager = self.manager().clone();
-            let send = move |rows| async move { renew_rows(&manager, rows).await };
+            let connections = self.connections.clone();
+            let send = move |rows| async move { renew_rows(connections.for_renewal(), rows).await };
             let response = self
                 .row_renewals
                 .submit((request.ttl, row.clone()), send)

@@ -102,7 +102,7 @@ impl<C> OpenConnection<C> {
     }
 
     /// Returns whether the connection is out of use only because it went silent.
-    pub(super) fn is_slow(&self) -> bool {
+    pub(crate) fn is_slow(&self) -> bool {
         self.silent.is_cancelled() && !self.discarded.is_cancelled()
     }
 

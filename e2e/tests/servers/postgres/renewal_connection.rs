@@ -64,13 +64,21 @@ async fn holds_are_renewed_while_the_server_refuses_it() {
             .until(async || server.log().contains("too many connections"))
             .await;
         assert_eq!(sidecar.renew(&held, token).await, EXTENDED, "{mode:?}");
+
+        // After a restart, the only session must go to the connection that can also grant keys.
+        for round in 0..3 {
+            server.stop();
+            server.launch();
+            let request = acquire_request(&format!("after/{round}"));
+            sidecar.acquire_until_granted(&request).await;
+        }
     }
 }
 
-/// The former primary keeps running, and would keep confirming renewals. In one case the main
-/// connection has already moved to the new primary before the check.
+/// The former primary keeps running, and would keep confirming renewals. Either a health check
+/// finds the new one, or a reconnect of the main connection does.
 #[tokio::test]
-async fn a_check_moves_it_to_the_new_primary() {
+async fn it_follows_a_promotion() {
     for (mode, has_main_moved) in MODES.into_iter().flat_map(|it| [(it, false), (it, true)]) {
         let first = start_lossless_server();
         let held = acquire_request("k");
@@ -92,8 +100,10 @@ async fn a_check_moves_it_to_the_new_primary() {
                 "SELECT pg_terminate_backend((SELECT pid {FROM_SIDECAR_SESSIONS} ORDER BY backend_start LIMIT 1), 5000)"
             ));
             wait_for_sessions(&second, 1).await;
+            sidecar.inspect(&held.key).await;
+        } else {
+            sidecar.backend.check().await.unwrap();
         }
-        sidecar.backend.check().await.unwrap();
 
         let expiry = "SELECT expires_at FROM pawl.holds";
         let before = [first.sql(expiry), second.sql(expiry)];
