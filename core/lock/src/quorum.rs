@@ -48,7 +48,7 @@ pub struct Quorum(u8);
 
 /// The error for a number of nodes that is even or out of range.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("the number of nodes must be odd and from 3 to 15, not {0}")]
+#[error("expected an odd number of nodes between 3 and 15, found {0}")]
 pub struct InvalidQuorumError(usize);
 
 /// One node's response to an attempt.

@@ -167,7 +167,7 @@ pub(super) fn renaming_the_secret_does_not_steal_the_mounted_one(kube: &KubeClus
     victim
         .set_backend_as_tenant(&redis("own", "password"))
         .unwrap();
-    victim.expect_refusal("the key password of the Secret own is missing");
+    victim.expect_refusal("key password in Secret own is missing");
     kube.wait_until("the status asks for a restart", TIMEOUT_SECS, || {
         let policy = kube.get(&["lockpolicy", "-n", victim.namespace, "jobs"]);
         policy["status"]
@@ -183,7 +183,7 @@ pub(super) fn renaming_the_secret_does_not_steal_the_mounted_one(kube: &KubeClus
     victim
         .kubectl_as_tenant(&["create", "-f", "-"], &recreated)
         .unwrap();
-    victim.expect_refusal("the key other of the Secret own is missing");
+    victim.expect_refusal("key other in Secret own is missing");
     victim.delete_namespace();
 }
 

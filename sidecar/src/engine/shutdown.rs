@@ -45,8 +45,8 @@ impl ShutdownOptions {
 #[derive(Clone, Copy, PartialEq, Eq, Debug, Default, clap::ValueEnum)]
 pub enum OnTerm {
     /// Assume that the applications are still running, so each lease stays valid until its reported
-    /// expiry. A lease with an open stream receives the event `lost`, and is released after its
-    /// notice. All other leases expire at the backend.
+    /// expiry. A lease with an open stream receives a `lost` event, and is released after its
+    /// notice period. All other leases expire at the backend.
     #[default]
     Lapse,
     /// Assume that the applications have exited, as when a pod is deleted, and release the leases

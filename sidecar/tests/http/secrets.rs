@@ -40,7 +40,7 @@ fn every_backend_names_the_secret_and_the_key_of_a_missing_password() {
         format!("bucket: {{url: 's3://locks', {login}}}"),
     ] {
         let report = check(&backend, &[], true);
-        let expected = "the key db-password of the Secret db is missing or empty, or the Secret \
+        let expected = "key db-password in Secret db is missing or empty, or the Secret \
                         does not exist";
         assert!(report.contains(expected), "{report}");
         assert!(report.contains("(SecretMissing)"), "{report}");
@@ -54,7 +54,7 @@ fn a_named_key_for_the_user_must_exist() {
         "redis: {url: 'redis://app@ADDRESS', credentialsSecretRef: {name: db, usernameKey: user}}";
     let report = check(backend, &[("password", "secret")], true);
     assert!(
-        report.contains("the key user of the Secret db is missing"),
+        report.contains("key user in Secret db is missing"),
         "{report}"
     );
 }
@@ -63,13 +63,10 @@ fn a_named_key_for_the_user_must_exist() {
 fn an_unusable_authority_is_named_and_has_its_path_only_outside_a_pod() {
     let backend = "redis: {url: 'rediss://ADDRESS', tls: {caSecretRef: {name: ca, key: root.pem}}}";
     for (is_in_pod, expected) in [
-        (
-            true,
-            "the key root.pem of the Secret ca contains no certificate",
-        ),
+        (true, "key root.pem in Secret ca contains no certificate"),
         (
             false,
-            "the key root.pem of the Secret ca (the file mount/p/ca.crt) contains no certificate",
+            "key root.pem in Secret ca (the file mount/p/ca.crt) contains no certificate",
         ),
     ] {
         let report = check(backend, &[("ca.crt", "text")], is_in_pod);

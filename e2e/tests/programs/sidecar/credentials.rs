@@ -247,7 +247,7 @@ async fn a_policy_finds_a_mounted_secret_only_under_its_name() {
         json!({"url": tls, "tls": {"caSecretRef": {"name": "db"}, "clientCertSecretRef": own}}),
     ] {
         let detail = refusal(&environment, json!({"redis": redis})).await;
-        assert!(detail.contains("of the Secret own"), "{redis}: {detail}");
+        assert!(detail.contains("in Secret own"), "{redis}: {detail}");
     }
     assert_eq!(thief.take_received(), "");
 

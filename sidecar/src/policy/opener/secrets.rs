@@ -224,7 +224,7 @@ impl PolicySecrets {
                     .path(self.config.policy.as_str(), file)
                     .display()
                     .to_string();
-                let source = format!("the key {key} of the Secret {}", mount.name);
+                let source = format!("key {key} in Secret {}", mount.name);
                 let replacement = if is_in_pod() {
                     source
                 } else {

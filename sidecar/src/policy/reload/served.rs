@@ -13,8 +13,8 @@ use super::LoadedPolicy;
 use crate::engine::{ApplyResult, PolicyFileError};
 
 /// Tells the user of a sidecar without an operator how to move a policy safely.
-const STANDALONE_HINT: &str =
-    "without an operator, remove the file until no sidecar shows the policy in /status";
+const STANDALONE_HINT: &str = "without an operator, remove the policy file, wait until no sidecar \
+    lists the policy in /status, and then add it back";
 
 /// The version of each policy that the engine last accepted.
 #[derive(Debug, Default)]

@@ -355,7 +355,7 @@ fn a_correctness_policy_cannot_move_its_keys() {
     );
     let accepted = row["conditions"][0]["message"].as_str().unwrap().to_owned();
     assert!(
-        accepted.contains("spec.keys.prefix") && accepted.contains("remove the file until"),
+        accepted.contains("spec.keys.prefix") && accepted.contains("remove the policy file"),
         "{accepted}"
     );
 

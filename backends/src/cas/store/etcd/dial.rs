@@ -188,7 +188,7 @@ impl EtcdEndpoint {
         }
 
         let message = format!(
-            "{} is not a client URL of etcd 3.4 or newer: unexpected response to GET /version",
+            "unexpected response to GET /version from {}: expected the client URL of etcd 3.4 or newer",
             self.url
         );
         connect_error(ErrorCategory::Config, message).with_reason("VersionUnsupported")
