@@ -149,7 +149,7 @@ mod tests {
     fn unsupported_settings_are_refused() {
         let error_for = |vars: &[(&str, &str)]| is_export_enabled(&fake_env(vars)).unwrap_err();
         let text = error_for(&[ENDPOINT, ("OTEL_EXPORTER_OTLP_PROTOCOL", "grpc")]);
-        assert!(text.contains("`grpc`; give http/protobuf"), "{text}");
+        assert!(text.contains("`grpc`; use http/protobuf"), "{text}");
         assert!(error_for(&[ENDPOINT, ("OTEL_TRACES_EXPORTER", "jaeger")]).contains("`jaeger`"));
 
         let both = [
