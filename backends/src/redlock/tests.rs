@@ -23,9 +23,9 @@ fn nodes_must_be_an_odd_number_of_distinct_servers() {
     assert!(create_backend(&[a, b, d]).is_ok());
 
     for (nodes, expected) in [
-        (&[a, b][..], "must be odd"),
-        (&[a, b, c, d], "must be odd"),
-        (&[a], "must be odd"),
+        (&[a, b][..], "an odd number"),
+        (&[a, b, c, d], "an odd number"),
+        (&[a], "an odd number"),
         (&[a, b, "redis://A:1/3"], "listed twice"),
         (&[d, b, "redis://d:6379"], "listed twice"),
         (&[a, b, "redis://u:p@c"], "node 3"),
