@@ -8,13 +8,11 @@ use std::{
     time::Duration,
 };
 
-use parking_lot::Mutex;
 use pawl_backends::Scope;
 use pawl_lock::{
     BackendToken, HoldId, Key, Namespace, PolicyName,
     backend::{AcquireRequest, BackendProfile},
     lease::QueueOrder,
-    name::HoldIdGenerator,
 };
 
 use super::{ServerCapabilities, TestServer};
@@ -33,7 +31,9 @@ pub(super) const RESEND_AFTER: Duration = Duration::from_secs(1);
 pub struct CaseContext {
     server: Arc<dyn TestServer>,
     scope: Scope,
-    hold_ids: Mutex<HoldIdGenerator>,
+    /// The upper bits of the hold ids.
+    unique: u64,
+    next_hold: AtomicU32,
     next_key: AtomicU32,
 }
 
@@ -46,7 +46,8 @@ impl CaseContext {
         Self {
             server,
             scope: Scope::for_policy(&namespace, &policy),
-            hold_ids: Mutex::new(HoldIdGenerator::new(unique, [0; 16], 0)),
+            unique,
+            next_hold: AtomicU32::new(1),
             next_key: AtomicU32::new(0),
         }
     }
@@ -129,9 +130,11 @@ impl CaseContext {
         key(&format!("key/{number}"))
     }
 
-    /// Returns a hold id that is larger than all earlier ones of the case.
+    /// Returns a hold id that is larger than all earlier ones of the case. Ids decide between queue
+    /// entries of the same millisecond, which thus keep the order of the case.
     pub fn new_hold_id(&self) -> HoldId {
-        self.hold_ids.lock().next_id()
+        let number = self.next_hold.fetch_add(1, Ordering::Relaxed);
+        HoldId::from_bits(u128::from(self.unique) << 64 | u128::from(number))
     }
 
     /// Builds an exclusive try-lock with a long ttl and the strictest order that the backend
