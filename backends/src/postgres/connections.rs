@@ -84,10 +84,14 @@ impl Connections {
 
         loop {
             self.wait_for_head_start().await;
-            tokio::select! {
-                biased;
-                () = wait_until_closed(&self.renewals) => {}
-                () = self.renewals.maintain() => {}
+
+            // If the main connection has closed during the dial, it may need this very session.
+            if self.renewals.connection().await.is_ok() && self.main.current().is_some() {
+                tokio::select! {
+                    biased;
+                    () = wait_until_closed(&self.renewals) => {}
+                    () = self.renewals.maintain() => {}
+                }
             }
 
             self.renewals.disconnect();
@@ -107,7 +111,7 @@ impl Connections {
     }
 }
 
-/// Opens a connection, and waits until it is closed or refused. A silent one is replaced at once,
+/// Waits until the connection is closed, or cannot be replaced. A silent one is replaced at once,
 /// because a renewal may be waiting for it.
 async fn wait_until_closed(manager: &SessionManager) {
     while let Ok(connection) = manager.connection().await {
