@@ -137,7 +137,7 @@ async fn waiters_behind_a_pooler_poll_at_the_pace_of_their_queue() {
         let grants = u64::try_from(grants.len()).unwrap();
         let calls = count_calls().await - before;
         println!("holds of {hold_ms} ms: {grants} grants in {took:?}, with {calls} calls");
-        assert!(calls <= 18 * grants, "{hold_ms} ms: {calls} calls");
+        assert!(calls <= 15 * grants, "{hold_ms} ms: {calls} calls");
     }
 }
 
