@@ -56,8 +56,8 @@ impl<Req: Send + 'static, Resp: Send + 'static> Batcher<Req, Resp> {
         }
     }
 
-    /// Creates a batcher like `other`, which must be [serial](Self::serial). Only one of the two has a
-    /// call in flight at a time.
+    /// Creates a batcher like `other`, which must be [serial](Self::serial). Only one of the two
+    /// has a call in flight at a time.
     pub(super) fn taking_turns_with<OtherReq, OtherResp>(
         other: &Batcher<OtherReq, OtherResp>,
     ) -> Self {

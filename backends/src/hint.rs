@@ -23,8 +23,8 @@ use pawl_lock::{
     lease::LockMode,
 };
 
-/// Parses the hints `T` and `W`. Returns `None` for any other message, because other programs may use
-/// the same channel. `decode_key` converts a key from the form in which the backend stores it.
+/// Parses the hints `T` and `W`. Returns `None` for any other message, because other programs may
+/// use the same channel. `decode_key` converts a key from the form in which the backend stores it.
 pub(super) fn parse(message: &[u8], decode_key: fn(&str) -> Option<Key>) -> Option<BackendEvent> {
     let message = std::str::from_utf8(message).ok()?;
     let (kind, rest) = message.split_once(' ')?;

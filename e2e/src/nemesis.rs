@@ -296,8 +296,8 @@ fn write_history(dir: &Path, name: &str, history: &[HistoryEntry]) {
     fs::write(path, history::to_json_lines(history)).expect("the directory is writable");
 }
 
-/// Runs a round, and repeats it at most twice if it was not [meaningful], which can happen on a busy
-/// machine. A round with a violation is never repeated. Returns the last report.
+/// Runs a round, and repeats it at most twice if it was not [meaningful], which can happen on a
+/// busy machine. A round with a violation is never repeated. Returns the last report.
 ///
 /// [meaningful]: RoundReport::is_meaningful
 pub async fn repeat_until_meaningful(

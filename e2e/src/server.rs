@@ -44,8 +44,8 @@ pub fn distinct_key_count() -> u32 {
     })
 }
 
-/// Creates a temporary directory in `memory_dir`, or on disk if that has little room. In a container
-/// `/dev/shm` has 64 MB by default, and three etcd members need 367 MB.
+/// Creates a temporary directory in `memory_dir`, or on disk if that has little room. In a
+/// container `/dev/shm` has 64 MB by default, and three etcd members need 367 MB.
 fn create_temp_dir_in_memory(prefix: &str, memory_dir: Option<OsString>) -> io::Result<TempDir> {
     const MIN_FREE_BYTES: u64 = 1 << 30;
 

@@ -43,8 +43,8 @@ impl Connections {
         }
     }
 
-    /// Returns the connection on which to send a renewal now. That is the main one, unless the second
-    /// is open and leads to the same server.
+    /// Returns the connection on which to send a renewal now. That is the main one, unless the
+    /// second is open and leads to the same server.
     pub(super) fn for_renewal(&self) -> &SessionManager {
         let Some(second) = self.renewals.current() else {
             return &self.main;

@@ -100,8 +100,8 @@ where
         nodes.spawn_background(undo_late_grants(remaining, pending.collect()));
     }
 
-    // These undos are not left to a background task, because the calls to one silent node can use up
-    // all of those.
+    // These undos are not left to a background task, because the calls to one silent node can use
+    // up all of those.
     let granted = granting_nodes.into_iter().map(guard);
     let mut undos = Box::pin(join_all(granted.map(UndoGuard::undo)));
     if let Ok(results) = timeout(node_timeout, &mut undos).await {

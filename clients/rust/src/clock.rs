@@ -155,8 +155,8 @@ mod tests {
     }
 
     mod user_namespaces {
-        /// A test cannot suspend the machine. A time namespace sets the boot clock a day ahead of the
-        /// monotonic clock instead, and the test above runs in it.
+        /// A test cannot suspend the machine. A time namespace sets the boot clock a day ahead of
+        /// the monotonic clock instead, and the test above runs in it.
         #[test]
         #[ignore = "needs user and time namespaces"]
         fn time_spent_suspended_counts() {

@@ -337,8 +337,9 @@ impl fmt::Debug for HoldId {
 /// Generates the [`HoldId`]s of one slot.
 ///
 /// The upper 64 bits of an id identify the process. The lower ones are the slot's 32-bit number and
-/// a 32-bit attempt counter, encrypted with a secret. So they are unique, and somebody who overhears
-/// a handover cannot predict the id with which to forge another (invariant: Mutual exclusion).
+/// a 32-bit attempt counter, encrypted with a secret. So they are unique, and somebody who
+/// overhears a handover cannot predict the id with which to forge another (invariant: Mutual
+/// exclusion).
 #[derive(Clone)]
 pub struct HoldIdGenerator {
     process: u64,
@@ -354,9 +355,9 @@ impl HoldIdGenerator {
 
     /// Creates the generator for one slot.
     ///
-    /// `process` and `secret` must be drawn from the system's random source when the process starts.
-    /// `slot` must be unique within the process, even for a slot that replaces an earlier one with
-    /// the same key.
+    /// `process` and `secret` must be drawn from the system's random source when the process
+    /// starts. `slot` must be unique within the process, even for a slot that replaces an earlier
+    /// one with the same key.
     pub const fn new(process: u64, secret: [u8; 16], slot: u32) -> Self {
         Self {
             process,

@@ -36,8 +36,9 @@ pub fn create(network: ClusterNetwork) -> Result<()> {
     Ok(())
 }
 
-/// Enables all controllers of cgroup v2 below the root. The kubelet exits if its parent cgroup lacks
-/// one that it knows and that the kernel has, such as `hugetlb`, which systemd leaves disabled.
+/// Enables all controllers of cgroup v2 below the root. The kubelet exits if its parent cgroup
+/// lacks one that it knows and that the kernel has, such as `hugetlb`, which systemd leaves
+/// disabled.
 fn enable_controllers() -> Result<()> {
     let source = Path::new(ROOT).join("cgroup.controllers");
     let available = fs::read_to_string(&source).map_err(file_error(&source))?;

@@ -101,8 +101,8 @@ impl Slot {
     ///
     /// `sequence` identifies the last request that the backend had processed. The hold lasts at
     /// least one ttl from the start of that request, so the slot can use it without another call.
-    /// If the slot has sent a later request, little time remains, or a stranger may know the id, the
-    /// notification counts only as a hint, and another acquire fetches the hold.
+    /// If the slot has sent a later request, little time remains, or a stranger may know the id,
+    /// the notification counts only as a hint, and another acquire fetches the hold.
     pub(super) fn on_handover(
         &mut self,
         now: Instant,

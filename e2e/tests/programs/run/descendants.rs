@@ -51,7 +51,8 @@ mod user_namespaces {
         nsenter.args([&wrapper.as_raw_nonzero().to_string(), "sh", "-c", &script]);
         TestProcess::start(&mut nsenter).assert_exit(0);
 
-        // Two forwarded signals prove a whole round of the wrapper's loop, in which it saw the orphan.
+        // Two forwarded signals prove a whole round of the wrapper's loop, in which it saw the
+        // orphan.
         for count in 1..=2 {
             kill_process(wrapper, Signal::USR1).unwrap();
             wait_until("a signal arrives", || fixture.read("pings").len() == count);

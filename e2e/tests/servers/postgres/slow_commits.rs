@@ -45,8 +45,8 @@ impl LaggingPair {
         }
     }
 
-    /// Lets `pod` take 30 leases at different times, slows down the commits before the first of them
-    /// is renewed, and then runs `load`.
+    /// Lets `pod` take 30 leases at different times, slows down the commits before the first of
+    /// them is renewed, and then runs `load`.
     async fn assert_no_lease_is_lost(&self, pod: &SidecarProcess, load: impl Future) {
         let mut leases = Vec::new();
         for number in 0..30 {

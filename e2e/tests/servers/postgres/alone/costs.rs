@@ -44,8 +44,8 @@ async fn start_sidecars(url: &str, mode: PostgresMode, count: usize) -> Vec<Side
     sidecars
 }
 
-/// Lets one caller at each sidecar hold the same key for `hold_ms`, `turns` times. Returns the process
-/// ids of the sidecars in the order of their grants.
+/// Lets one caller at each sidecar hold the same key for `hold_ms`, `turns` times. Returns the
+/// process ids of the sidecars in the order of their grants.
 async fn take_turns(sidecars: &[SidecarProcess], hold_ms: u64, turns: usize) -> Vec<i32> {
     let path = SidecarProcess::lock_path("hot");
     let grants = RefCell::new(Vec::new());
