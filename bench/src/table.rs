@@ -162,7 +162,8 @@ fn render_hot_keys(results: &BenchResults) -> String {
             let id = format!("{}-hot-{hold_ms}ms", server.to_lowercase());
             if let Some(measurement) = results.figures.get(&id) {
                 let ratio = format_ratio(measurement);
-                let details = &measurement.details;
+                // The heading names the unit.
+                let details = measurement.details.replace(" grants/s", "/s");
                 let _ = writeln!(text, "| {server} | {hold_ms} ms | {ratio} | {details} |");
             }
         }
