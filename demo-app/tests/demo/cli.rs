@@ -64,6 +64,7 @@ async fn every_command_has_help() {
 }
 
 #[tokio::test]
+#[expect(clippy::too_many_lines, reason = "it is a table of cases")]
 async fn invalid_usage_exits_with_64_and_says_why() {
     let dir = tempfile::tempdir().unwrap();
     let out = dir.path().to_str().unwrap();
