@@ -24,8 +24,8 @@ use tokio::{
 };
 
 use super::fixture::{
-    EXTENDED, MODES, assert_locking_works, config_at, expect_acquire_error, open_backend,
-    spawn_backend, spawn_backend_at,
+    EXTENDED, FROM_SIDECAR_SESSIONS, MODES, assert_locking_works, config_at, expect_acquire_error,
+    open_backend, spawn_backend, spawn_backend_at,
 };
 
 const TTL: Duration = Duration::from_secs(3);
@@ -129,8 +129,7 @@ async fn holds_survive_a_switchover() {
 /// server still accepts writes.
 #[tokio::test]
 async fn a_check_finds_the_new_primary() {
-    const COUNT_SESSIONS: &str =
-        "SELECT count(*) FROM pg_stat_activity WHERE application_name LIKE 'pawl/%'";
+    let count_sessions = format!("SELECT count(*) {FROM_SIDECAR_SESSIONS}");
     for (mode, has_one_name) in MODES
         .into_iter()
         .flat_map(|mode| [(mode, true), (mode, false)])
@@ -160,7 +159,7 @@ async fn a_check_finds_the_new_primary() {
         assert!(findings.iter().any(is_split), "{mode:?}: {findings:?}");
         wait_for("the backend to use the new primary")
             .until(async || {
-                first.sql(COUNT_SESSIONS) == ["0"] && second.sql(COUNT_SESSIONS) != ["0"]
+                first.sql(&count_sessions) == ["0"] && second.sql(&count_sessions) != ["0"]
             })
             .await;
     }
@@ -268,8 +267,8 @@ async fn a_unix_socket_works() {
 
     let sidecar = spawn_backend(config_at(&url, PostgresMode::Advisory));
     sidecar.acquire_until_granted(&acquire_request("k")).await;
-    let sessions = "SELECT count(*) FROM pg_stat_activity WHERE application_name LIKE 'pawl/%' AND client_addr IS NULL";
-    assert_eq!(server.sql(sessions), ["1"]);
+    let sessions = format!("SELECT count(*) {FROM_SIDECAR_SESSIONS} AND client_addr IS NULL");
+    assert_eq!(server.sql(&sessions), ["1"]);
 
     server.terminate_sessions();
     sidecar

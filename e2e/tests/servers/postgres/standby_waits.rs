@@ -22,8 +22,8 @@ use pawl_lock::{backend::CallOutcome, lease::LockMode};
 use tokio::time::sleep;
 
 use super::fixture::{
-    FROM_WAITING_COMMITS, config_at, declare_lossless, open_backend, start_sidecar,
-    start_synchronous_pair, while_ending_waits,
+    FROM_SIDECAR_SESSIONS, FROM_WAITING_COMMITS, config_at, declare_lossless, open_backend,
+    start_sidecar, start_synchronous_pair, while_ending_waits,
 };
 
 /// Each call is sent again after its connection has closed. That copy finds what the first one has
@@ -139,10 +139,10 @@ async fn assert_sessions_are_bounded(mode: PostgresMode, is_pooled: bool) {
     let stuck = primary.select_number(&format!("SELECT count(*) {FROM_WAITING_COMMITS}"));
     let connections = if mode == PostgresMode::Row { 6 } else { 3 };
     assert!((1..=connections).contains(&stuck), "{stuck} sessions");
-    let sessions = "SELECT count(*) FROM pg_stat_activity WHERE application_name LIKE 'pawl/%'";
+    let sessions = format!("SELECT count(*) {FROM_SIDECAR_SESSIONS}");
     // A slow mark opens the connection for renewals in Advisory mode too.
     wait_for("two open connections for each sidecar, besides the waiting sessions")
-        .until(async || primary.select_number(sessions) <= connections + 6)
+        .until(async || primary.select_number(&sessions) <= connections + 6)
         .await;
     assert!(!primary.log().contains("canceling wait"));
 

@@ -24,7 +24,7 @@ use rustix::process::Signal;
 use tokio::time::{Instant, sleep};
 use tokio_postgres::NoTls;
 
-use crate::postgres::fixture::{start_sidecar, wait_for_waiters};
+use crate::postgres::fixture::{FROM_SIDECAR_SESSIONS, start_sidecar, wait_for_waiters};
 
 /// Starts a server that does no work of its own, and lets a sidecar create the schema.
 async fn start_quiet_server() -> PostgresServer {
@@ -185,14 +185,14 @@ async fn a_handover_reads_no_more_after_thousands_of_them() {
 
 /// Returns how often the server's processes for sidecars have slept and been woken.
 fn count_wakeups(server: &PostgresServer) -> u64 {
-    let sessions = "SELECT pid FROM pg_stat_activity WHERE application_name LIKE 'pawl/%'";
+    let sessions = format!("SELECT pid {FROM_SIDECAR_SESSIONS}");
     let wakeups = |pid: &String| {
         let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
         let mut lines = status.lines();
         let count = lines.find_map(|line| line.strip_prefix("voluntary_ctxt_switches:"))?;
         count.trim().parse::<u64>().ok()
     };
-    server.sql(sessions).iter().filter_map(wakeups).sum()
+    server.sql(&sessions).iter().filter_map(wakeups).sum()
 }
 
 #[tokio::test]
