@@ -3,7 +3,7 @@
 mod essential {
     scenario_tests!("etcd":
         permits::a_dead_sidecar_delays_a_waiter_for_one_ttl,
-        shared_keys::reported_expiries_outlive_the_sidecar,
+        shared_keys::sidecars_that_take_turns_retain_nothing,
     );
 }
 
@@ -12,5 +12,4 @@ shared_key_tests!("etcd");
 scenario_tests!("etcd":
     permits::permits_conform,
     private_sidecars::twenty_concurrent_runs_exclude_each_other_and_leave_nothing,
-    shared_keys::sidecars_that_take_turns_retain_nothing,
 );
