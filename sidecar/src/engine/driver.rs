@@ -227,8 +227,9 @@ impl EngineState {
             BackendEvent::Wanted { key, remote_waiter } => (key, SlotEvent::Wanted(remote_waiter)),
             BackendEvent::MayBeFree { key } => (key, SlotEvent::MayBeFree),
             // The slot may not know yet that it has missed messages, and would trust a forged one.
+            // In any case it misses this one, which has published its id.
             BackendEvent::Granted { key, .. } if !self.broadcasts.is_empty() => {
-                (key, SlotEvent::MayBeFree)
+                (key, SlotEvent::Reconnected)
             }
             BackendEvent::Granted {
                 key,

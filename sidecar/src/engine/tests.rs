@@ -7,6 +7,7 @@ mod edits;
 mod ends;
 mod faults;
 mod fresh_grants;
+mod handovers;
 mod harness;
 mod leases;
 mod limits;

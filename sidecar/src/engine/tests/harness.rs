@@ -88,6 +88,8 @@ pub(super) struct BackendScript {
     calls: [AtomicU64; BackendOperation::ALL.len()],
     /// Whether reads of marks bypass the script, so that it affects only their changes.
     pub(super) forwards_mark_reads: AtomicBool,
+    /// The request of the most recent acquire.
+    pub(super) last_acquire: Mutex<Option<AcquireRequest>>,
     /// The findings that health checks return.
     pub(super) findings: Mutex<Vec<Finding>>,
     /// The error of the check of the wall clocks, if that fails.
@@ -165,6 +167,7 @@ impl Backend for ScriptedBackend {
     }
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<AcquireResponse, BackendError> {
+        *self.script.last_acquire.lock().unwrap() = Some(request.clone());
         self.script
             .intercept(BackendOperation::Acquire, self.memory.acquire(request))
             .await
