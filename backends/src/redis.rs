@@ -180,9 +180,10 @@ impl RedisBackend {
                     let event = hint::parse_handover(message)
                         .or_else(|| hint::parse(message, hint::decode_plain_key));
                     match event {
-                        // A handover has not been confirmed by the replicas, so treat it as a plain
-                        // hint. The next acquire reads the grant and waits for them.
-                        Some(BackendEvent::Granted { key, .. }) if must_confirm => {
+                        // The next acquire reads the grant, and waits for the replicas if it must.
+                        // In a cluster, a forged copy of this message could have overtaken it on
+                        // the connection to another node.
+                        Some(BackendEvent::Granted { key, .. }) if must_confirm || is_clustered => {
                             events.send(BackendEvent::MayBeFree { key });
                         }
                         Some(event) => events.send(event),

@@ -12,7 +12,7 @@ use pawl_e2e::{
     },
     server::{redis::RedisOptions, redis_cluster::RedisClusterSet},
 };
-use pawl_lock::backend::{CallOutcome, ErrorCategory};
+use pawl_lock::backend::{BackendEvent, CallOutcome, ErrorCategory};
 use tokio::time::timeout;
 
 use super::fixture::{
@@ -48,6 +48,27 @@ async fn keys_are_spread_over_all_nodes() {
             .iter()
             .all(|finding| !finding.is_fatal)
     );
+}
+
+/// A stranger who overhears a handover on one node can publish a forged copy on another, and the
+/// copy may arrive first.
+#[tokio::test]
+async fn a_handover_is_only_a_hint() {
+    let set = RedisClusterSet::start(Duration::from_mins(1));
+    let a = open_with_seeds(set.addresses());
+    let mut b = open_with_seeds(set.addresses());
+    b.start_background_task();
+
+    let hold = attempt();
+    let token = a.acquire_until_granted(&hold).await.token;
+    let waiting = attempt().queued();
+    b.expect_busy(&waiting).await;
+    a.expect_released(&hold, token).await;
+
+    b.expect_event(|event| is_wakeup(event, &hold.key)).await;
+    let is_handover = |event: &BackendEvent| matches!(event, BackendEvent::Granted { .. });
+    assert!(!b.events().iter().any(is_handover), "{:?}", b.events());
+    assert!(b.expect_granted(&waiting).await.token > token);
 }
 
 /// Calls wait while their slot migrates. The hold, its waiter and its token all arrive at the new
