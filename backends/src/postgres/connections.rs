@@ -2,10 +2,13 @@
 //!
 //! The main one carries all calls for keys. A server process commits one call at a time, so slow
 //! durable commits build up a queue on it. Once a backend makes such calls, its renewals therefore
-//! get a second connection. That one is optional, and must never be in the way of the main one.
+//! get a second connection. That one is optional: while it cannot be opened, renewals use the main
+//! one.
 
-use std::{sync::Arc, time::Duration};
+use std::{pin::pin, sync::Arc, time::Duration};
 
+use futures::future::{Either, select_ok};
+use pawl_lock::{BackendError, backend::CallOutcome};
 use tokio::time::sleep;
 
 use super::{
@@ -14,6 +17,7 @@ use super::{
     dialer::{ConnectionRole, PostgresDialer, SessionManager},
     listener::Listener,
 };
+use crate::connection::manager::CallResult;
 
 /// How long the main connection is open before the second one is dialed. After a restart or a
 /// failover, all sidecars thus get their first connection before any takes a second.
@@ -43,19 +47,47 @@ impl Connections {
         }
     }
 
-    /// Returns the connection on which to send a renewal now. That is the main one, unless the
-    /// second is open and leads to the same server.
-    pub(super) fn for_renewal(&self) -> &SessionManager {
+    /// Makes the idempotent call of a renewal, on the second connection if that is usable. If it
+    /// then closes, or goes silent and cannot be replaced, the call is repeated on the main one.
+    pub(super) async fn call_for_renewal<T, F>(
+        &self,
+        call: impl Fn(Arc<Connection>) -> F,
+    ) -> Result<CallResult<T>, BackendError>
+    where
+        F: Future<Output = Result<T, BackendError>>,
+    {
+        let mut on_main = pin!(self.main.call(&call));
+        if !self.check_second_connection() {
+            return on_main.await;
+        }
+
+        let mut on_second = pin!(self.renewals.call(&call));
+        tokio::select! {
+            biased;
+            () = wait_until_closed(&self.renewals) => {}
+            result = &mut on_second => return result,
+        }
+
+        // The second connection may only be slow, so the two copies race.
+        match select_ok([Either::Left(on_second), Either::Right(&mut on_main)]).await {
+            Ok((result, _)) => Ok(result),
+            Err(error) => Err(error.with_outcome(CallOutcome::Unknown)),
+        }
+    }
+
+    /// Returns whether the second connection is open. Discards it if it leads to another server
+    /// than the main one.
+    fn check_second_connection(&self) -> bool {
         let Some(second) = self.renewals.current() else {
-            return &self.main;
+            return false;
         };
 
         let has_moved = |main: Arc<Connection>| main.server_started_us != second.server_started_us;
         if self.main.current().is_some_and(has_moved) {
             second.discard();
-            return &self.main;
+            return false;
         }
-        &self.renewals
+        true
     }
 
     /// Returns the connections that are in use, starting with the one for renewals.

@@ -32,7 +32,6 @@ use super::{
     calls::{EncodedWaiter, HoldResponse, RejectReason, SqlCall},
     connection::SqlParam,
     connections::Connections,
-    dialer::SessionManager,
     errors::PostgresError,
     key::{encode_key, encode_owner},
     own_holds::HeartbeatRowId,
@@ -104,9 +103,8 @@ impl RenewalClient {
 
         let connections = self.connections.clone();
         let heartbeats = Arc::clone(&self.heartbeats);
-        let send = move |ttls: Vec<_>| async move {
-            send_beats(connections.for_renewal(), &heartbeats, &ttls).await
-        };
+        let send =
+            move |ttls: Vec<_>| async move { send_beats(&connections, &heartbeats, &ttls).await };
         let beat = self.beats.submit(request.ttl, send).await;
         let (heartbeat, waiters) = &*beat.ok_or_else(BackendError::timeout)??;
 
@@ -159,7 +157,7 @@ impl RenewalClient {
 
         for _ in 0..MAX_LOCKED_ROW_TRIES {
             let connections = self.connections.clone();
-            let send = move |rows| async move { renew_rows(connections.for_renewal(), rows).await };
+            let send = move |rows| async move { renew_rows(&connections, rows).await };
             let response = self
                 .row_renewals
                 .submit((request.ttl, row.clone()), send)
@@ -195,11 +193,11 @@ impl RenewalClient {
 
 /// Sends one beat for each distinct ttl, and returns a result for each element of `ttls`.
 async fn send_beats(
-    manager: &SessionManager,
+    connections: &Connections,
     heartbeats: &HeartbeatsByTtl,
     ttls: &[Ttl],
 ) -> Vec<Result<BeatResponse, BackendError>> {
-    let context = &manager.dialer().context;
+    let context = &connections.main.dialer().context;
 
     // Drop expired heartbeats. If a hold was orphaned (lost without a release), drop all
     // heartbeats, so that none of them keeps that hold alive at the server.
@@ -212,7 +210,7 @@ async fn send_beats(
     let distinct_ttls: BTreeSet<_> = ttls.iter().copied().collect();
     let beats = distinct_ttls.into_iter().map(|ttl| {
         let current = heartbeats.lock().get(&ttl).map(|(heartbeat, _)| *heartbeat);
-        async move { (ttl, send_beat(manager, current, ttl).await) }
+        async move { (ttl, send_beat(connections, current, ttl).await) }
     });
     let beats: HashMap<_, _> = join_all(beats).await.into_iter().collect();
 
@@ -230,7 +228,7 @@ async fn send_beats(
 /// Extends the `current` heartbeat. If there is none or it cannot be extended, the server starts a
 /// new one with the random id that is sent along.
 async fn send_beat(
-    manager: &SessionManager,
+    connections: &Connections,
     current: Option<HeartbeatRowId>,
     ttl: Ttl,
 ) -> Result<BeatResponse, BackendError> {
@@ -240,24 +238,24 @@ async fn send_beat(
         (&i64::from(ttl.as_millis()), Type::INT8),
     ];
 
-    let call =
-        manager.call(|connection| async move { connection.call(SqlCall::Beat, params).await });
+    let call = connections
+        .call_for_renewal(|connection| async move { connection.call(SqlCall::Beat, params).await });
     Ok(Arc::new(call.await?.response))
 }
 
 /// Renews the rows in as few statements as possible, which are sent together.
 async fn renew_rows(
-    manager: &SessionManager,
+    connections: &Connections,
     rows: Vec<(Ttl, Value)>,
 ) -> Vec<Result<HoldResponse, BackendError>> {
     let statements = rows
         .chunks(MAX_BATCH_SIZE)
-        .map(|rows| send_row_renewals(manager, rows));
+        .map(|rows| send_row_renewals(connections, rows));
     join_all(statements).await.into_iter().flatten().collect()
 }
 
 async fn send_row_renewals(
-    manager: &SessionManager,
+    connections: &Connections,
     rows: &[(Ttl, Value)],
 ) -> Vec<Result<HoldResponse, BackendError>> {
     let count = rows.len();
@@ -265,7 +263,7 @@ async fn send_row_renewals(
     let params: &[SqlParam<'_>] = &[(&max_ttl_ms.map(i64::from), Type::INT8)];
     let rows: &Value = &rows.iter().map(|(_, row)| row.clone()).collect();
 
-    let call = manager.call(|connection| async move {
+    let call = connections.call_for_renewal(|connection| async move {
         connection
             .call_for_batch::<Vec<HoldResponse>>(SqlCall::Renew, rows, params)
             .await
@@ -277,7 +275,10 @@ async fn send_row_renewals(
         // The responses of later statements would be taken for the missing ones.
         Ok(_) => {
             let error = PostgresError::Protocol("wrong number of renewal results");
-            batcher::repeat_error(manager.dialer().context.backend_error(error), count)
+            batcher::repeat_error(
+                connections.main.dialer().context.backend_error(error),
+                count,
+            )
         }
         Err(error) => batcher::repeat_error(error, count),
     }

@@ -22,9 +22,14 @@ impl PostgresServer {
     }
 
     fn signal_wal_writer(&self, signal: Signal) {
-        let writer = self.sql("SELECT pid FROM pg_stat_activity WHERE backend_type = 'walwriter'");
-        let writer = writer[0].parse().ok().and_then(Pid::from_raw);
-        kill_process(writer.expect("the server has a WAL writer"), signal)
+        let writer = "SELECT pid FROM pg_stat_activity WHERE backend_type = 'walwriter'";
+        self.signal_process(writer, signal);
+    }
+
+    /// Sends a signal to the server's process whose id the query `select_pid` returns.
+    pub fn signal_process(&self, select_pid: &str, signal: Signal) {
+        let process = self.sql(select_pid)[0].parse().ok().and_then(Pid::from_raw);
+        kill_process(process.expect("the query returns a process id"), signal)
             .expect("the process exists");
     }
 

@@ -1,11 +1,14 @@
 //! Tests of the second connection, which keeps renewals from queueing behind durable commits.
 
+use std::time::Duration;
+
 use pawl_backends::postgres::PostgresMode;
 use pawl_e2e::{
-    harness::{acquire_request, wait_for},
+    harness::{AcquireRequestExt as _, acquire_request, wait_for},
     server::postgres::{PostgresOptions, PostgresServer, multi_host_url},
 };
-use pawl_lock::backend::BackendEvent;
+use pawl_lock::{backend::BackendEvent, lease::LockMode};
+use rustix::process::Signal;
 
 use super::fixture::{
     EXTENDED, FROM_SIDECAR_SESSIONS, MODES, as_user, config_at, declare_lossless,
@@ -72,6 +75,28 @@ async fn holds_are_renewed_while_the_server_refuses_it() {
             let request = acquire_request(&format!("after/{round}"));
             sidecar.acquire_until_granted(&request).await;
         }
+    }
+}
+
+/// Renewals take turns, so one that waited for the frozen connection would hold up all others.
+#[tokio::test]
+async fn holds_are_renewed_while_it_is_frozen_and_cannot_be_replaced() {
+    // The renewal of an exclusive hold starts with a beat, and that of a shared one with its row.
+    let lock_modes = [LockMode::Exclusive, LockMode::Shared];
+    for (mode, lock_mode) in MODES.into_iter().zip(lock_modes) {
+        let server = start_lossless_server();
+        server.sql("CREATE ROLE app LOGIN CONNECTION LIMIT 2");
+        grant_documented_rights(&server, "pawl", "app");
+        let sidecar = spawn_backend(as_user(config_at(&server.url(), mode), "app", ""));
+        let mut held = acquire_request("k").with_ttl(Duration::from_secs(20));
+        held.mode = lock_mode;
+        let token = sidecar.expect_granted(&held).await.token;
+        wait_for_sessions(&server, 2).await;
+
+        let second =
+            format!("SELECT pid {FROM_SIDECAR_SESSIONS} ORDER BY backend_start DESC LIMIT 1");
+        server.signal_process(&second, Signal::STOP);
+        assert_eq!(sidecar.renew(&held, token).await, EXTENDED, "{mode:?}");
     }
 }
 
