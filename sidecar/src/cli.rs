@@ -185,15 +185,14 @@ pub struct Args {
         help_heading = "Operation"
     )]
     drain_timeout: String,
-    /// What happens to the leases that remain after --drain-timeout. lapse: assume that their
-    /// applications may still be running, so each key stays locked until the expiry reported to its
-    /// owner; a lease on an event stream gets `lost` and is released. release: assume that their
-    /// applications have exited, so leases of Efficiency policies are released, unless the owner is
-    /// still connected; all other leases lapse
+    /// What to do with leases that are still held after --drain-timeout. With `lapse`, they expire,
+    /// because the application may still be running; a lease with an event stream receives a `lost`
+    /// event and is then released. With `release`, leases of Efficiency policies are also released
+    /// if their owner has disconnected
     #[arg(
         long,
         env = "PAWL_ON_TERM",
-        value_name = "ENDING",
+        value_name = "MODE",
         default_value = "lapse",
         hide_possible_values = true,
         help_heading = "Operation"

@@ -51,7 +51,7 @@ fn invalid_usage_exits_with_64_and_names_the_cause() {
         ),
         (
             "--min-hold 1h k -- touch ran",
-            "--min-hold is longer than 1m, the policy's lease.maxTtl; to run a job once in a \
+            "--min-hold exceeds the policy's lease.maxTtl (1m); to run a job once in a \
              longer period, use --once-per",
         ),
         ("--min-hold 1s -s k -- touch ran", "cannot be used with"),
@@ -60,7 +60,7 @@ fn invalid_usage_exits_with_64_and_names_the_cause() {
         ("-E 256 k -- touch ran", "0..=255"),
         (
             "--ttl 1h k -- touch ran",
-            "--ttl is longer than 1m, the policy's lease.maxTtl\n",
+            "--ttl exceeds the policy's lease.maxTtl (1m)\n",
         ),
         ("--policy other k -- touch ran", "check --policy"),
         ("--policy a/b k -- touch ran", "offset 1"),

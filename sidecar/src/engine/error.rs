@@ -246,7 +246,7 @@ pub enum FieldError {
         max: Duration,
     },
     /// The duration is longer than the policy allows.
-    #[error("is longer than {}, the policy's {limit}", pawl_lock::duration::display(*max))]
+    #[error("exceeds the policy's {limit} ({})", pawl_lock::duration::display(*max))]
     AbovePolicyLimit {
         /// The longest allowed duration.
         max: Duration,

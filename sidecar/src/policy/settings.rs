@@ -130,7 +130,7 @@ fn with_resolved_endpoint(
         None => Ok(backend),
         Some(violation) => Err(SettingsError {
             field: "AWS_ENDPOINT_URL",
-            message: format!("invalid as the bucket's default endpoint: {violation}"),
+            message: format!("invalid bucket endpoint: {violation}"),
         }),
     }
 }

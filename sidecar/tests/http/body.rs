@@ -156,7 +156,7 @@ fn invalid_ttl_is_422_with_the_field_the_limit_and_an_example() {
         ("\"-1s\"", "digits before each unit"),
         ("\"0s\"", "shorter than 100ms"),
         ("\"99ms\"", "shorter than 100ms"),
-        ("\"6m\"", "longer than 5m, the policy's lease.maxTtl"),
+        ("\"6m\"", "exceeds the policy's lease.maxTtl (5m)"),
         ("\"soon\"", "digits before each unit"),
         ("\"\"", "empty"),
         ("\"1.5\"", "unit"),
@@ -194,7 +194,7 @@ fn a_wait_above_the_policys_maximum_is_422() {
         body["detail"]
             .as_str()
             .unwrap()
-            .contains("longer than 1m, the policy's acquire.maxWait"),
+            .contains("exceeds the policy's acquire.maxWait (1m)"),
         "{body}"
     );
 
