@@ -391,6 +391,10 @@ impl EtcdServer {
             format!("--name={}", name(member_index)),
             format!("--initial-cluster={cluster}"),
         ];
+        if member_ports.len() > 1 {
+            // Without room in memory, a cluster's data is on disk: see `create_temp_dir`.
+            flags.push("--unsafe-no-fsync".to_owned());
+        }
         if self.options.tls {
             flags.extend([
                 format!("--cert-file={}", path("server.crt")),
