@@ -204,7 +204,8 @@ pub enum SlotEvent {
     },
     /// The connection to the backend was re-established. The server may have restarted and lost the
     /// hold, so the hold is unconfirmed until a renewal succeeds. The driver sends this for
-    /// [`crate::backend::BackendEvent::Resync`].
+    /// [`crate::backend::BackendEvent::Resync`], and in place of a handover that it withholds. In
+    /// both cases a message may have published the attempt's id, so no later handover is trusted.
     Reconnected,
     /// The instant returned by [`super::Slot::next_wake`] has been reached.
     Tick,
