@@ -224,17 +224,19 @@ impl TlsIdentity {
                 .output()
                 .expect("openssl runs: install it with `apt-get install openssl`");
             assert!(output.status.success(), "{arguments:?}: {output:?}");
-            String::from_utf8_lossy(&output.stdout).into_owned()
+            String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned()
         };
 
         let subject = format!("/CN={name}");
-        let request = [
-            "req", "-new", "-newkey", "rsa:2048", "-nodes", "-keyout", "key", "-out", "request",
-        ];
-        openssl(&[&request[..], &["-subj", &subject]].concat());
-
-        let sign = ["x509", "-req", "-in", "request", "-signkey", "key"];
-        openssl(&[&sign[..], &["-days", "30", "-out", "certificate"]].concat());
+        // The default configuration adds extensions, which need version 3.
+        let mut arguments = vec!["req", "-x509", "-config", "/dev/null", "-subj", &subject];
+        arguments.extend(["-newkey", "rsa:2048", "-nodes"]);
+        arguments.extend(["-keyout", "key", "-out", "certificate"]);
+        // Since OpenSSL 3.2, version 1 needs this option, which older releases reject.
+        if openssl(&["req", "-help"]).contains("-x509v1") {
+            arguments.push("-x509v1");
+        }
+        openssl(&arguments);
 
         let text = openssl(&["x509", "-in", "certificate", "-noout", "-text"]);
         assert!(text.contains("Version: 1 "), "{text}");
