@@ -161,7 +161,7 @@ export class Client implements Disposable {
 
   /**
    * Closes the idle connections. Leases are not affected, and the client remains usable. This is
-   * optional, because idle connections do not keep a process alive.
+   * optional, because idle connections expire after a minute, and do not keep a process alive.
    */
   close(): void {
     this.#transport.close();

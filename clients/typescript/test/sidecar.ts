@@ -2,7 +2,7 @@
 
 import { spawn } from "node:child_process";
 import { once } from "node:events";
-import { mkdirSync, mkdtempSync, rmSync, writeFileSync } from "node:fs";
+import { mkdirSync, mkdtempSync, readdirSync, rmSync, writeFileSync } from "node:fs";
 import { tmpdir } from "node:os";
 import { join } from "node:path";
 import { createInterface } from "node:readline";
@@ -24,6 +24,7 @@ export interface Sidecar {
   url: string;
   unixUrl: string;
   signal(name: NodeJS.Signals): void;
+  countDescriptors(): number;
   waitForWaiters(count: number): Promise<void>;
 }
 
@@ -68,7 +69,13 @@ export async function startSidecar(t: TestContext, spec: object = {}): Promise<S
     await waitUntil(hasCount, () => `${count} callers wait`);
   }
 
-  return { url, unixUrl: `unix:${socket}`, signal: (name) => child.kill(name), waitForWaiters };
+  return {
+    url,
+    unixUrl: `unix:${socket}`,
+    signal: (name) => child.kill(name),
+    countDescriptors: () => readdirSync(`/proc/${child.pid}/fd`).length,
+    waitForWaiters,
+  };
 }
 
 /** Returns the first truthy result of a condition. */
