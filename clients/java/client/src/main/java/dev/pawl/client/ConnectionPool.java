@@ -4,18 +4,34 @@ import java.io.IOException;
 import java.net.InetAddress;
 import java.net.InetSocketAddress;
 import java.net.SocketAddress;
+import java.time.Duration;
 import java.util.ArrayDeque;
 import java.util.Deque;
 import java.util.concurrent.locks.Lock;
 import java.util.concurrent.locks.ReentrantLock;
 
-/** Opens connections, and keeps idle ones for reuse. */
+/**
+ * Opens connections, and keeps idle ones for reuse.
+ *
+ * <p>Idle connections expire, because the sidecar does not close them, and the {@link Poller} keeps
+ * them from being collected with their client.
+ */
 final class ConnectionPool {
   private static final int MAX_IDLE_CONNECTIONS = 256;
+  private static final Duration IDLE_TIMEOUT = Duration.ofSeconds(60);
+
+  private record IdleConnection(Connection connection, Moment expiresAt) {}
 
   private final SocketAddress address;
+
+  /** Guards the fields below. A connection takes it under its own lock, so close none under it. */
   private final Lock lock = new ReentrantLock();
-  private final Deque<Connection> idle = new ArrayDeque<>();
+
+  /** The oldest comes first, and the newest is reused first. */
+  private final Deque<IdleConnection> idle = new ArrayDeque<>();
+
+  /** Due no later than the oldest idle connection expires. May be null if there is none. */
+  private Timer timer;
 
   /** Takes the path of a Unix socket, or a host that is resolved for each connection. */
   ConnectionPool(SocketAddress address) {
@@ -49,12 +65,48 @@ final class ConnectionPool {
     for (Connection found = takeIdle(); found != null; found = takeIdle()) {
       found.close();
     }
+    resetTimer();
+  }
+
+  private void closeExpired() {
+    for (Connection found = takeExpired(); found != null; found = takeExpired()) {
+      found.close();
+    }
+    resetTimer();
   }
 
   private Connection takeIdle() {
     lock.lock();
     try {
-      return idle.pollLast();
+      return idle.isEmpty() ? null : idle.removeLast().connection();
+    } finally {
+      lock.unlock();
+    }
+  }
+
+  private Connection takeExpired() {
+    lock.lock();
+    try {
+      boolean hasExpired = !idle.isEmpty() && idle.getFirst().expiresAt().hasPassed();
+      return hasExpired ? idle.removeFirst().connection() : null;
+    } finally {
+      lock.unlock();
+    }
+  }
+
+  /** Replaces the timer with one for the oldest idle connection, if there is any. */
+  private void resetTimer() {
+    lock.lock();
+    try {
+      // In this order, the previous timer remains if there is no memory for the next.
+      Timer previous = timer;
+      timer =
+          idle.isEmpty()
+              ? null
+              : Timer.schedule(idle.getFirst().expiresAt().remaining(), this::closeExpired);
+      if (previous != null) {
+        previous.cancel();
+      }
     } finally {
       lock.unlock();
     }
@@ -64,7 +116,10 @@ final class ConnectionPool {
     lock.lock();
     try {
       if (idle.size() < MAX_IDLE_CONNECTIONS) {
-        idle.add(connection);
+        idle.add(new IdleConnection(connection, Moment.after(IDLE_TIMEOUT)));
+        if (timer == null) {
+          resetTimer();
+        }
         return;
       }
     } finally {

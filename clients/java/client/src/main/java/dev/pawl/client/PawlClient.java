@@ -328,8 +328,8 @@ public final class PawlClient implements AutoCloseable {
   }
 
   /**
-   * Closes the idle connections. Leases are not affected, and the client remains usable. The thread
-   * that reads the connections ends with the last one.
+   * Closes the idle connections, which otherwise expire after a minute. Leases are not affected,
+   * and the client remains usable. The thread that reads the connections ends with the last one.
    */
   @Override
   public void close() {

@@ -10,6 +10,7 @@ import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.List;
 import java.util.concurrent.Callable;
+import java.util.stream.Stream;
 
 /** A process that a test has started, with its log. Closing it ends the process. */
 public final class Server implements AutoCloseable {
@@ -55,6 +56,13 @@ public final class Server implements AutoCloseable {
     var kill = new ProcessBuilder("sh", "-c", "kill -s " + name + " " + process.pid());
     if (kill.start().waitFor() != 0) {
       throw new AssertionError("cannot send the signal " + name);
+    }
+  }
+
+  /** Returns the number of the server's open files and sockets. */
+  public long countDescriptors() throws IOException {
+    try (Stream<Path> files = Files.list(Path.of("/proc/" + process.pid() + "/fd"))) {
+      return files.count();
     }
   }
 
