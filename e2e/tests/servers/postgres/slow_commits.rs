@@ -135,14 +135,23 @@ async fn callers_that_give_up_cost_no_lease() {
     let callers = keys.iter().map(async |key| {
         let path = SidecarProcess::lock_path(key);
         let start = Instant::now();
+        let mut abandoned = 0;
         while start.elapsed().as_secs() < LAG_SECONDS.into() {
             let response = call(&pod, "POST", &path, r#"{"wait":"500ms"}"#).await;
             // A busy machine can slow down the renewals enough for new callers to be refused.
             assert!(matches!(response.status, 423 | 429), "{response:?}");
+            abandoned += u32::from(response.status == 423);
         }
+        abandoned
     });
 
-    pair.assert_no_lease_is_lost(&pod, join_all(callers)).await;
+    // A caller that is refused leaves no attempt to abandon. Without refusals, there are 2,000.
+    let load = async {
+        let abandoned: u32 = join_all(callers).await.into_iter().sum();
+        println!("{abandoned} callers gave up");
+        assert!(abandoned >= 500, "only {abandoned} callers gave up");
+    };
+    pair.assert_no_lease_is_lost(&pod, load).await;
 }
 
 /// Marks are durable even in the default mode.
