@@ -318,6 +318,16 @@ impl<D: Dialer> ConnectionManager<D> {
         }
     }
 
+    /// Waits until a connection is in use. Unlike [`Self::wait_until_connected`], this never dials.
+    /// Cancel safe.
+    pub(crate) async fn wait_until_in_use(&self) {
+        let mut states = self.inner.state.subscribe();
+        while self.current().is_none() {
+            // `self` owns the sender, so the channel cannot be closed.
+            let _changed = states.changed().await;
+        }
+    }
+
     /// Keeps a connection open so that notifications arrive, and probes it regularly. Never
     /// returns.
     pub async fn maintain(&self) {

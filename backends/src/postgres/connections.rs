@@ -49,6 +49,7 @@ impl Connections {
 
     /// Makes the idempotent call of a renewal, on the second connection if that is usable. If it
     /// then closes, or goes silent and cannot be replaced, the call is repeated on the main one.
+    /// A call that starts on the main one is repeated on the second, if that opens meanwhile.
     pub(super) async fn call_for_renewal<T, F>(
         &self,
         call: impl Fn(Arc<Connection>) -> F,
@@ -57,37 +58,60 @@ impl Connections {
         F: Future<Output = Result<T, BackendError>>,
     {
         let mut on_main = pin!(self.main.call(&call));
-        if !self.check_second_connection() {
-            return on_main.await;
-        }
-
         let mut on_second = pin!(self.renewals.call(&call));
-        tokio::select! {
-            biased;
-            () = wait_until_closed(&self.renewals) => {}
-            result = &mut on_second => return result,
+
+        if self.check_second_connection() {
+            tokio::select! {
+                biased;
+                () = wait_until_closed(&self.renewals) => {}
+                result = &mut on_second => return result,
+            }
+        } else {
+            // The second connection may be leaving a frozen server that the main one still uses.
+            tokio::select! {
+                biased;
+                result = &mut on_main => return result,
+                () = self.renewals.wait_until_in_use() => {}
+            }
+            if !self.check_second_connection() {
+                return on_main.await;
+            }
         }
 
-        // The second connection may only be slow, so the two copies race.
+        // The first copy may only be slow, so the two race.
         match select_ok([Either::Left(on_second), Either::Right(&mut on_main)]).await {
             Ok((result, _)) => Ok(result),
             Err(error) => Err(error.with_outcome(CallOutcome::Unknown)),
         }
     }
 
-    /// Returns whether the second connection is open. Discards it if it leads to another server
-    /// than the main one.
+    /// Returns whether the second connection is open. If the connections lead to different servers,
+    /// one of them is discarded first.
     fn check_second_connection(&self) -> bool {
         let Some(second) = self.renewals.current() else {
             return false;
         };
 
-        let has_moved = |main: Arc<Connection>| main.server_started_us != second.server_started_us;
-        if self.main.current().is_some_and(has_moved) {
-            second.discard();
-            return false;
+        if let Some(main) = self.main.current()
+            && main.server_started_us != second.server_started_us
+        {
+            if !self.has_found_newer_primary(&second, &main) {
+                second.discard();
+                return false;
+            }
+            main.discard();
         }
         true
+    }
+
+    /// Returns whether `second` is known to lead to a newer primary than `main`, given that their
+    /// servers differ.
+    fn has_found_newer_primary(&self, second: &Connection, main: &Connection) -> bool {
+        // A dial to a single name does not check the cluster's history, so it may reach a former
+        // primary. A pooler hides its server, and may change it at any time.
+        let servers = self.main.dialer().context.config.endpoint.servers();
+        let is_direct = !main.is_pooled && !second.is_pooled;
+        servers.len() > 1 && is_direct && second.age() < main.age()
     }
 
     /// Returns the connections that are in use, starting with the one for renewals.

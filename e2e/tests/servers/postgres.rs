@@ -2,6 +2,7 @@
 
 mod alone {
     mod costs;
+    mod frozen_primary;
     mod waiters;
 }
 mod cluster;

@@ -1,14 +1,6 @@
 //! Tests with several servers in one URL, and with Unix sockets.
 
-use std::{
-    fs,
-    os::unix::fs::PermissionsExt as _,
-    sync::{
-        Arc,
-        atomic::{AtomicU16, Ordering},
-    },
-    time::Duration,
-};
+use std::{fs, os::unix::fs::PermissionsExt as _, time::Duration};
 
 use pawl_backends::postgres::PostgresMode;
 use pawl_e2e::{
@@ -16,16 +8,11 @@ use pawl_e2e::{
     server::postgres::{PostgresOptions, PostgresServer, multi_host_url},
 };
 use pawl_lock::backend::{ErrorCategory, Finding};
-use tokio::{
-    io::copy_bidirectional,
-    net::{TcpListener, TcpStream},
-    task::JoinSet,
-    time::Instant,
-};
+use tokio::time::Instant;
 
 use super::fixture::{
     EXTENDED, FROM_SIDECAR_SESSIONS, MODES, assert_locking_works, config_at, expect_acquire_error,
-    open_backend, spawn_backend, spawn_backend_at,
+    movable_host::MovableHost, open_backend, spawn_backend, spawn_backend_at,
 };
 
 const TTL: Duration = Duration::from_secs(3);
@@ -149,7 +136,7 @@ async fn a_check_finds_the_new_primary() {
 
         // The first server was not stopped and still accepts writes.
         second.promote();
-        host.target_port.store(second.port(), Ordering::Relaxed);
+        host.move_to(second.port());
         wait_for("the promotion")
             .until(async || second.sql("SELECT pg_is_in_recovery()") == ["f"])
             .await;
@@ -162,41 +149,6 @@ async fn a_check_finds_the_new_primary() {
                 first.sql(&count_sessions) == ["0"] && second.sql(&count_sessions) != ["0"]
             })
             .await;
-    }
-}
-
-/// A TCP proxy that imitates a host name which can be pointed at another server. Open connections
-/// stay with their server.
-struct MovableHost {
-    port: u16,
-    target_port: Arc<AtomicU16>,
-    _tasks: JoinSet<()>,
-}
-
-impl MovableHost {
-    async fn start(server_port: u16) -> Self {
-        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let port = listener.local_addr().unwrap().port();
-        let target_port = Arc::new(AtomicU16::new(server_port));
-        let mut tasks = JoinSet::new();
-        let current_target = Arc::clone(&target_port);
-
-        tasks.spawn(async move {
-            let mut connections = JoinSet::new();
-            while let Ok((mut client, _)) = listener.accept().await {
-                let server = ("127.0.0.1", current_target.load(Ordering::Relaxed));
-                connections.spawn(async move {
-                    let mut server = TcpStream::connect(server).await?;
-                    copy_bidirectional(&mut client, &mut server).await
-                });
-            }
-        });
-
-        Self {
-            port,
-            target_port,
-            _tasks: tasks,
-        }
     }
 }
 
