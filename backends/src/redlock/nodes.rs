@@ -9,7 +9,7 @@ use std::{
 };
 
 use futures::stream::{FuturesUnordered, StreamExt as _};
-use parking_lot::Mutex;
+use parking_lot::{Mutex, MutexGuard};
 use pawl_kit::clock::Clock;
 use pawl_lock::{
     BackendError, Ttl,
@@ -27,8 +27,8 @@ use crate::redis::{
     connection::{BACKGROUND_TIMEOUT, RedisConnection},
 };
 
-/// The maximum number of background tasks that finish calls. Further tasks are dropped, although
-/// the commands that they have already queued are still sent.
+/// The number of running tasks at which [`NodeSet::spawn_background`] drops further ones. The
+/// commands that those have already queued are still sent.
 const MAX_BACKGROUND_TASKS: usize = 256;
 
 /// All nodes of a backend, and the state that their calls share.
@@ -195,11 +195,23 @@ impl NodeSet {
     /// Runs a task in the background, so that its caller can return. If too many are running, the
     /// task is dropped. The commands that it has already sent still arrive.
     pub(super) fn spawn_background(&self, task: impl Future<Output = ()> + Send + 'static) {
-        let mut tasks = self.background_tasks.lock();
-        while tasks.try_join_next().is_some() {}
+        let mut tasks = self.running_tasks();
         if tasks.len() < MAX_BACKGROUND_TASKS {
             tasks.spawn(task);
         }
+    }
+
+    /// Like [`Self::spawn_background`], but never drops the task. The caller must bound the number
+    /// of such tasks (invariant: Bounded resources).
+    pub(super) fn spawn_without_limit(&self, task: impl Future<Output = ()> + Send + 'static) {
+        self.running_tasks().spawn(task);
+    }
+
+    /// Returns the background tasks, after reaping those that have finished.
+    fn running_tasks(&self) -> MutexGuard<'_, JoinSet<()>> {
+        let mut tasks = self.background_tasks.lock();
+        while tasks.try_join_next().is_some() {}
+        tasks
     }
 
     /// Reads and ignores the remaining responses in the background.

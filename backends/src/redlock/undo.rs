@@ -108,8 +108,10 @@ where
         return results.into_iter().all(|is_undone| is_undone);
     }
 
-    // A late confirmation still lets the node vote on the attempt again.
-    nodes.spawn_background(async move { drop(undos.await) });
+    // A late confirmation still lets the node vote on the attempt again, whereas dropping this task
+    // would bar it for a minute. The engine's limit of calls in flight bounds these tasks: a call
+    // leaves at most one, only after `node_timeout`, and it ends within `BACKGROUND_TIMEOUT`.
+    nodes.spawn_without_limit(async move { drop(undos.await) });
     false
 }
 

@@ -1,7 +1,7 @@
 //! Tests of when the nodes form a quorum, of connections that go silent, and of how the nodes'
 //! errors are reported.
 
-use std::time::Duration;
+use std::{pin::pin, time::Duration};
 
 use futures::future::join_all;
 use pawl_backends::{redis::connection::TlsSource, redlock::RedlockConfig};
@@ -16,7 +16,7 @@ use pawl_e2e::{
 };
 use pawl_lock::{
     Deadline,
-    backend::{BusyReason, ErrorCategory},
+    backend::{BusyReason, CallOutcome, ErrorCategory},
 };
 use tokio::time::{Instant, sleep};
 
@@ -122,6 +122,41 @@ async fn a_held_key_is_busy_however_many_calls_wait_for_a_silent_node() {
     renew_400_times().await;
     pod.expect_busy(&attempt(LONG_TTL)).await;
     assert!(!has_hold(&nodes[1]));
+    nodes[2].resume();
+}
+
+/// An undo that counted as unconfirmed would bar its node from the waiter's attempt for a minute,
+/// and without the silent node there would be no quorum.
+#[tokio::test]
+async fn a_slow_undo_bars_no_node_however_many_calls_wait_for_a_silent_one() {
+    let nodes = RedisNodes::start(3);
+    let holder = open_backend_at(nodes.urls(), SHORT_MAX_TTL).await;
+    let pod = open_backend_at(nodes.urls(), SHORT_MAX_TTL).await;
+    let held = attempt(LONG_TTL);
+    let held_token = holder.expect_granted(&held).await.token;
+    let own = attempt(LONG_TTL).with_key("own");
+    let own_token = pod.expect_granted(&own).await.token;
+    wait_for("all nodes to have the hold")
+        .until(async || nodes.iter().all(has_hold))
+        .await;
+
+    nodes[2].pause();
+    join_all((0..1_000).map(|_| pod.renew(&own, own_token))).await;
+
+    // One node grants the attempt, and stalls while the attempt still waits for the silent one.
+    let _: u32 = nodes[1].run(&["DEL", HEAD_KEY]);
+    let waiter = attempt(LONG_TTL);
+    let mut first_call = pin!(pod.expect_error(&waiter));
+    tokio::select! {
+        biased;
+        () = wait_for("the vote").until(async || has_hold(&nodes[1])) => nodes[1].pause(),
+        error = &mut first_call => panic!("the node did not vote: {error}"),
+    }
+    assert_eq!(first_call.await.outcome(), CallOutcome::Unknown);
+    nodes[1].resume();
+
+    holder.release(&held, held_token).await;
+    pod.acquire_until_granted(&waiter).await;
     nodes[2].resume();
 }
 
