@@ -1,5 +1,104 @@
 //! Tests of messages from a user who can publish and subscribe, but has no access to Pawl's keys.
 
+use pawl_e2e::harness::{AcquireRequestExt as _, wait_for};
+use pawl_lock::backend::BackendEvent;
+use tokio::{
+    io::{self, AsyncReadExt as _, AsyncWriteExt as _},
+    net::{TcpListener, TcpStream},
+    task::JoinSet,
+};
+
+use super::fixture::{KEY, attempt, open_backend_at, start_server};
+
+/// Proxies connections to a Redis server. On the second connection, the reply to `SUBSCRIBE` is
+/// held back, and then sent in one packet with the first message.
+async fn run_coalescing_proxy(listener: TcpListener, server_port: u16) -> io::Result<()> {
+    let mut connections = JoinSet::new();
+    loop {
+        let (client, _) = listener.accept().await?;
+        let server = TcpStream::connect(("127.0.0.1", server_port)).await?;
+        let should_coalesce = connections.len() == 1;
+        connections.spawn(forward(client, server, should_coalesce));
+    }
+}
+
+async fn forward(
+    mut client: TcpStream,
+    mut server: TcpStream,
+    should_coalesce: bool,
+) -> io::Result<()> {
+    let (mut from_client, mut to_client) = client.split();
+    let (mut from_server, mut to_server) = server.split();
+
+    let responses = async {
+        let mut packet = Vec::with_capacity(64 * 1024);
+        while from_server.read_buf(&mut packet).await? > 0 {
+            let text = String::from_utf8_lossy(&packet);
+            let is_lone_reply = text.contains("\nsubscribe\r") && text.ends_with(":1\r\n");
+            if !(should_coalesce && is_lone_reply) {
+                to_client.write_all(&packet).await?;
+                packet.clear();
+            }
+        }
+        Ok(())
+    };
+
+    tokio::select! {
+        result = io::copy(&mut from_client, &mut to_server) => result.map(drop),
+        result = responses => result,
+    }
+}
+
+/// The real handover may have been published while there was no connection, and with it the id. The
+/// engine trusts that id until it learns of the resync, so no message may arrive before then.
+#[tokio::test]
+async fn a_handover_that_arrives_with_a_new_subscription_is_dropped() {
+    let server = start_server(&[]);
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let mut waiter = open_backend_at(format!("redis://{}", listener.local_addr().unwrap()));
+    let mut proxy = JoinSet::new();
+    proxy.spawn(run_coalescing_proxy(listener, server.port()));
+
+    let queued = attempt().queued();
+    waiter.start_background_task();
+    waiter.inspect(&queued.key).await;
+    let [channel]: [String; 1] = server.run(&["PUBSUB", "CHANNELS"]);
+
+    let holder = open_backend_at(server.url());
+    let held = attempt();
+    let token = holder.expect_granted(&held).await.token;
+    waiter.expect_busy(&queued).await;
+
+    let forged = format!("G {} 0 77 - 0 {KEY}", queued.hold);
+    let publish_forgery = || server.run::<u32>(&["PUBLISH", &channel, &forged]);
+    server.kill_clients();
+    wait_for("the new subscription to receive the forgery")
+        .until(async || publish_forgery() == 1)
+        .await;
+    waiter
+        .expect_event(|event| *event == BackendEvent::Resync)
+        .await;
+    waiter.inspect(&queued.key).await;
+    assert_eq!(waiter.events(), [BackendEvent::Resync]);
+
+    // Later handovers are direct again.
+    let handed_over = |event: &BackendEvent| match event {
+        BackendEvent::Granted { hold, granted, .. } if *hold == queued.hold => Some(granted.token),
+        _ => None,
+    };
+    holder.inspect(&held.key).await;
+    holder.expect_released(&held, token).await;
+    waiter
+        .expect_event(|event| handed_over(event) > Some(token))
+        .await;
+
+    // The forgery was well formed.
+    publish_forgery();
+    waiter
+        .expect_event(|event| handed_over(event).is_some_and(|token| token.get() == 77))
+        .await;
+}
+
 mod essential {
     use pawl_e2e::{
         harness::{TIMEOUT, wait_for},
