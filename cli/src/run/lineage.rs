@@ -94,7 +94,9 @@ impl Lineage {
             }
         }
 
-        Err(io::Error::other("new processes keep being created"))
+        Err(io::Error::other(
+            "the process list kept changing during the scan",
+        ))
     }
 
     fn is_descendant(&mut self, table: &impl ProcessTable, process: ProcessIdentity) -> bool {

@@ -39,7 +39,7 @@ pub(super) enum BankError {
     #[error("the balance is {balance}, which is less than {amount}")]
     InsufficientFunds { balance: i64, amount: i64 },
     /// The order's status does not allow the change.
-    #[error("the order is {status}; only {from} can become {to}")]
+    #[error("cannot mark the order as {to}: it must be {from}, but is {status}")]
     InvalidTransition {
         status: String,
         from: &'static str,

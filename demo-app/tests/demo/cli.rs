@@ -124,7 +124,7 @@ async fn invalid_usage_exits_with_64_and_says_why() {
                 "--backend",
                 "postgres://h/db?secret=hidden",
             ],
-            "parameter secret is unknown",
+            "parameter secret or its value is not recognized",
         ),
         (
             &[

@@ -297,7 +297,7 @@ fn unknown_parameter(name: &str, earlier: &ConnectionSettings) -> BackendUrlErro
             .bytes()
             .all(|byte| byte.is_ascii_alphabetic() || b"_.".contains(&byte));
     let problem = if is_plain {
-        format!("the URL parameter {name} is unknown, or has an unknown value")
+        format!("the URL parameter {name} or its value is not recognized")
     } else {
         "the URL has a malformed parameter".to_owned()
     };

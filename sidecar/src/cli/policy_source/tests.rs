@@ -301,11 +301,14 @@ fn a_url_whose_meaning_cannot_be_kept_is_refused_without_its_password() {
         ("redis://ann@h?password=hunter2", "two passwords"),
         (
             "postgres://h/db?secret=hunter2",
-            "parameter secret is unknown",
+            "parameter secret or its value is not recognized",
         ),
         ("postgres://h/db?gssencmode=require", "cannot enforce"),
         ("postgres://h/db?sslcrl=list", "cannot enforce"),
-        ("postgres://h/db?channel_binding=requir", "unknown value"),
+        (
+            "postgres://h/db?channel_binding=requir",
+            "its value is not recognized",
+        ),
         (
             "postgres://h/db?channel_binding=require&sslmode=disable",
             "conflicts with",
