@@ -74,8 +74,7 @@ impl Bench {
     /// Starts a run that adds its results to those in `dir`.
     pub fn open(dir: &Path, settings: RunSettings) -> Result<Self, Error> {
         fs::create_dir_all(dir)?;
-        let mut results = BenchResults::read(dir)?;
-        results.machine = describe_machine();
+        let results = BenchResults::read(dir)?;
 
         let dir = dir.canonicalize()?;
         Ok(Self {
@@ -109,16 +108,4 @@ pub(crate) fn median(values: &mut [f64]) -> f64 {
 #[expect(clippy::cast_precision_loss, reason = "counts are far below 2^53")]
 pub(crate) const fn to_f64(count: u64) -> f64 {
     count as f64
-}
-
-/// Returns the model of this machine's processor and its number of cores.
-fn describe_machine() -> String {
-    let processor = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
-    let name = processor
-        .lines()
-        .find_map(|line| line.strip_prefix("model name")?.split_once(": "))
-        .map_or("an unknown processor", |(_, name)| name);
-
-    let cores = std::thread::available_parallelism().map_or(0, std::num::NonZero::get);
-    format!("{name}, {cores} cores")
 }

@@ -33,8 +33,6 @@ const END_MARKER: &str = "<!-- end -->";
 /// The latest result for each row of the table.
 #[derive(Debug, Default, Serialize, Deserialize)]
 pub struct BenchResults {
-    /// The processor and its number of cores.
-    pub machine: String,
     /// The results, keyed by row id.
     pub figures: BTreeMap<String, Measurement>,
     /// The results of the growth case, keyed by the name of the server.
@@ -71,10 +69,12 @@ pub struct FleetLoad {
     pub writes: f64,
     /// The traffic in both directions, in kB per second.
     pub kilobytes: f64,
+    /// The processor that it was measured on, and its number of cores.
+    pub machine: String,
 }
 
 /// What a sidecar needs for a number of leases.
-#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct GrowthPoint {
     /// The number of leases that were granted.
     pub leases: u32,
@@ -84,6 +84,8 @@ pub struct GrowthPoint {
     pub after_cut: SidecarUsage,
     /// How many leases the sidecar has lost since it started.
     pub lost: f64,
+    /// The processor that it was measured on, and its number of cores.
+    pub machine: String,
 }
 
 /// What a sidecar has used during a period.
@@ -112,10 +114,12 @@ pub struct Measurement {
     pub details: String,
     /// The date of the measurement, as `YYYY-MM-DD`.
     pub date: String,
+    /// The processor that it was measured on, and its number of cores.
+    pub machine: String,
 }
 
 impl Measurement {
-    /// Creates a result dated today.
+    /// Creates a result that was measured today, on this machine.
     pub fn new(value: f64, details: impl Into<String>) -> Self {
         let mut date = Clock::system().wall().to_string();
         date.truncate("2026-01-01".len());
@@ -127,8 +131,21 @@ impl Measurement {
             backend_calls: None,
             details,
             date,
+            machine: describe_machine(),
         }
     }
+}
+
+/// Returns the model of this machine's processor and its number of cores.
+pub(crate) fn describe_machine() -> String {
+    let processor = fs::read_to_string("/proc/cpuinfo").unwrap_or_default();
+    let name = processor
+        .lines()
+        .find_map(|line| line.strip_prefix("model name")?.split_once(": "))
+        .map_or("an unknown processor", |(_, name)| name);
+
+    let cores = std::thread::available_parallelism().map_or(0, std::num::NonZero::get);
+    format!("{name}, {cores} cores")
 }
 
 impl BenchResults {
@@ -152,7 +169,7 @@ impl BenchResults {
 }
 
 /// Merges the results in `from` into the tables of the pages in `docs`. Rows that were not measured
-/// keep their published values.
+/// keep their published values, dates and machines.
 pub fn publish(from: &Path, docs: &Path) -> Result<(), Error> {
     let new = BenchResults::read(from)?;
     if new.figures.is_empty() && new.growth.is_empty() && new.fleet.is_empty() {
@@ -161,7 +178,6 @@ pub fn publish(from: &Path, docs: &Path) -> Result<(), Error> {
 
     let dir = docs.join("performance");
     let mut published = BenchResults::read(&dir)?;
-    published.machine = new.machine;
     published.figures.extend(new.figures);
     published.figures.retain(|id, _| table::has_row(id));
     published.growth.extend(new.growth);
@@ -220,8 +236,16 @@ mod tests {
 
         assert!(publish(run.path(), docs.path()).is_err());
 
-        for (id, value) in [("ready", 7.0), ("program", 8.0), ("ready", 9.0)] {
-            let figures = [(id.to_owned(), Measurement::new(value, ""))].into();
+        for (id, value, machine) in [
+            ("ready", 7.0, "first"),
+            ("program", 8.0, "second"),
+            ("ready", 9.0, "third"),
+        ] {
+            let measurement = Measurement {
+                machine: machine.to_owned(),
+                ..Measurement::new(value, "")
+            };
+            let figures = [(id.to_owned(), measurement)].into();
             let results = BenchResults {
                 figures,
                 ..BenchResults::default()
@@ -230,12 +254,14 @@ mod tests {
             publish(run.path(), docs.path()).unwrap();
         }
 
-        assert!(fs::read_to_string(short).unwrap().contains("| 9 ms |"));
+        let summary = fs::read_to_string(short).unwrap();
+        assert!(summary.contains("| 9 ms |") && summary.contains("Measured on: third."));
+
         let text = fs::read_to_string(page).unwrap();
-        assert!(
-            text.contains("| 9 ms |") && text.contains("| 8 MB |"),
-            "{text}"
-        );
+        for (value, machine) in [("| 9 ms |", "| third |"), ("| 8 MB |", "| second |")] {
+            let is_row = |line: &str| line.contains(value) && line.contains(machine);
+            assert!(text.lines().any(is_row), "{text}");
+        }
         assert!(text.starts_with("a\n") && text.ends_with("\nb") && !text.contains("old\n"));
     }
 }

@@ -1,7 +1,7 @@
 //! Defines the rows of the results table and their targets, and renders the table as Markdown, both
 //! in full and as a summary for users.
 
-use std::fmt::Write as _;
+use std::{collections::BTreeSet, fmt::Write as _};
 
 use TargetBound::{AtLeast, AtMost, Unbounded};
 
@@ -120,6 +120,7 @@ pub fn render_summary(results: &BenchResults) -> String {
     let mut text = render_clients(results) + &render_hot_keys(results);
     text +=
         "\n| with a minimal HTTP client | result | backend calls | details |\n|---|---|---|---|\n";
+    let mut machines = BTreeSet::new();
     for &(id, description) in SUMMARY_ROWS {
         if let Some(((_, _, unit, _), measurement)) = find_row(id).zip(results.figures.get(id)) {
             let result = format_range(measurement, unit)
@@ -127,10 +128,19 @@ pub fn render_summary(results: &BenchResults) -> String {
             let (calls, details) = (format_calls(measurement), &measurement.details);
             // Writing to a string cannot fail.
             let _ = writeln!(text, "| {description} | {result} | {calls} | {details} |");
+            machines.insert(measurement.machine.as_str());
         }
     }
 
-    text + "\nThe machine: " + &results.machine + ".\n"
+    text + &render_machines(machines)
+}
+
+/// Renders the line below a table that names the machines of its rows.
+fn render_machines(machines: BTreeSet<&str>) -> String {
+    if machines.is_empty() {
+        return String::new();
+    }
+    format!("\nMeasured on: {}.\n", Vec::from_iter(machines).join("; "))
 }
 
 /// Renders the median and the range of each client library, at both distances.
@@ -139,16 +149,18 @@ fn render_clients(results: &BenchResults) -> String {
                     |---|---|---|---|\n"
         .to_owned();
 
+    let mut machines = BTreeSet::new();
     for (prefix, language, reference) in CLIENTS {
         let [hop, local] = ["hop", "local"].map(|place| {
             let measurement = results.figures.get(&format!("{prefix}-{place}-fresh"))?;
+            machines.insert(measurement.machine.as_str());
             Some(format_ratio(measurement))
         });
         if let Some((hop, local)) = hop.zip(local) {
             let _ = writeln!(text, "| {language} | {reference} | {hop} | {local} |");
         }
     }
-    text
+    text + &render_machines(machines)
 }
 
 fn render_hot_keys(results: &BenchResults) -> String {
@@ -157,6 +169,7 @@ fn render_hot_keys(results: &BenchResults) -> String {
                     |---|---|---|---|\n"
             .to_owned();
 
+    let mut machines = BTreeSet::new();
     for server in ["Redis", "Postgres", "PgBouncer", "etcd"] {
         for hold_ms in HOT_KEY_HOLDS_MS {
             let id = format!("{}-hot-{hold_ms}ms", server.to_lowercase());
@@ -165,10 +178,11 @@ fn render_hot_keys(results: &BenchResults) -> String {
                 // The heading names the unit.
                 let details = measurement.details.replace(" grants/s", "/s");
                 let _ = writeln!(text, "| {server} | {hold_ms} ms | {ratio} | {details} |");
+                machines.insert(measurement.machine.as_str());
             }
         }
     }
-    text
+    text + &render_machines(machines)
 }
 
 /// Renders the load of idle fleets as Markdown, and extrapolates that of holders.
@@ -194,7 +208,9 @@ pub fn render_fleet(results: &BenchResults) -> String {
             }
         }
     }
-    [holders, standbys, estimates].join("\n")
+
+    let machines = results.fleet.iter().map(|load| load.machine.as_str());
+    [holders, standbys, estimates].join("\n") + &render_machines(machines.collect())
 }
 
 /// Formats a row of a table with `load`, scaled in proportion to `pods`.
@@ -208,29 +224,31 @@ fn format_load(load: &FleetLoad, pods: u16) -> String {
 
 /// Renders all rows, and the growth of a sidecar, as Markdown.
 pub fn render_all(results: &BenchResults) -> String {
-    let mut text = "| | median | bound | | range | backend calls | details | measured |\n\
-                    |---|---|---|---|---|---|---|---|\n"
-        .to_owned();
+    let mut text =
+        "| | median | bound | | range | backend calls | details | measured | machine |\n\
+                    |---|---|---|---|---|---|---|---|---|\n"
+            .to_owned();
     for row @ (id, description, ..) in ROWS.iter().copied() {
         let _ = match results.figures.get(id) {
             Some(measurement) => {
                 let cells = format_cells(row, measurement);
-                writeln!(text, "| {cells} | {} |", measurement.date)
+                let Measurement { date, machine, .. } = measurement;
+                writeln!(text, "| {cells} | {date} | {machine} |")
             }
             None => {
                 let bound = format_bound(row);
-                writeln!(text, "| {description} | | {bound} | | | | | not yet |")
+                writeln!(text, "| {description} | | {bound} | | | | | not yet | |")
             }
         };
     }
 
-    text + &render_growth(results) + "\nThe machine: " + &results.machine + ".\n"
+    text + &render_growth(results)
 }
 
 fn render_growth(results: &BenchResults) -> String {
     let mut text = "\nEach cell has the figure at rest, and then that after a cut connection.\n\n\
-                    | server | leases | memory in MiB | CPU in millicores | longest stall in ms | lost leases |\n\
-                    |---|---|---|---|---|---|\n"
+                    | server | leases | memory in MiB | CPU in millicores | longest stall in ms | lost leases | machine |\n\
+                    |---|---|---|---|---|---|---|\n"
         .to_owned();
 
     for (server, points) in &results.growth {
@@ -241,12 +259,13 @@ fn render_growth(results: &BenchResults) -> String {
             };
             let _ = writeln!(
                 text,
-                "| {server} | {} | {} | {} | {} | {} |",
+                "| {server} | {} | {} | {} | {} | {} | {} |",
                 point.leases,
                 cell(|usage| usage.memory_mib),
                 cell(|usage| usage.cpu_millicores),
                 cell(|usage| usage.longest_stall_ms),
-                point.lost
+                point.lost,
+                point.machine
             );
         }
     }

@@ -22,7 +22,7 @@ use crate::{
     Error,
     bench::{Bench, RunSettings, to_f64},
     metrics::BackendCalls,
-    results::{FleetLoad, FleetRole},
+    results::{FleetLoad, FleetRole, describe_machine},
 };
 
 pub(super) async fn measure(bench: &mut Bench) -> Result<(), Error> {
@@ -135,6 +135,7 @@ impl FleetRun {
                 calls: calls / seconds,
                 writes: to_f64(writes) / seconds,
                 kilobytes: to_f64(bytes as u64) / 1e3 / seconds,
+                machine: describe_machine(),
             };
             eprintln!("  {load:.1?}");
             check_roles(&sidecars, &load).await?;

@@ -27,7 +27,7 @@ use crate::{
     Error,
     bench::{Bench, to_f64},
     metrics::lost_leases,
-    results::{GrowthPoint, SidecarUsage},
+    results::{GrowthPoint, SidecarUsage, describe_machine},
 };
 
 const MIB: f64 = 1024.0 * 1024.0;
@@ -82,6 +82,7 @@ async fn measure_server(
             at_rest,
             after_cut,
             lost: lost_leases(&sidecar).await?,
+            machine: describe_machine(),
         };
         eprintln!("  {server}: {point:.1?}");
         if point.lost > 0.0 {
