@@ -49,7 +49,8 @@ impl Connections {
 
     /// Makes the idempotent call of a renewal, on the second connection if that is usable. If it
     /// then closes, or goes silent and cannot be replaced, the call is repeated on the main one.
-    /// A call that starts on the main one is repeated on the second, if that opens meanwhile.
+    /// A call that starts on the main one is repeated on the second, if that opens meanwhile and
+    /// may lead to another server.
     pub(super) async fn call_for_renewal<T, F>(
         &self,
         call: impl Fn(Arc<Connection>) -> F,
@@ -76,6 +77,12 @@ impl Connections {
             if !self.check_second_connection() {
                 return on_main.await;
             }
+
+            // A direct main connection that has passed the check leads to the same server. There, a
+            // copy would find its rows locked by a slow commit, and replace a working heartbeat.
+            if self.main.current().is_some_and(|main| !main.is_pooled) {
+                return on_main.await;
+            }
         }
 
         // The first copy may only be slow, so the two race.
@@ -95,7 +102,7 @@ impl Connections {
         if let Some(main) = self.main.current()
             && main.server_started_us != second.server_started_us
         {
-            if !self.has_found_newer_primary(&second, &main) {
+            if !self.should_follow_second(&second, &main) {
                 second.discard();
                 return false;
             }
@@ -104,9 +111,9 @@ impl Connections {
         true
     }
 
-    /// Returns whether `second` is known to lead to a newer primary than `main`, given that their
-    /// servers differ.
-    fn has_found_newer_primary(&self, second: &Connection, main: &Connection) -> bool {
+    /// Returns whether to keep `second` instead of `main`, given that their servers differ. If two
+    /// dials overlapped and this is wrong, the next dial of the main connection corrects it.
+    fn should_follow_second(&self, second: &Connection, main: &Connection) -> bool {
         // A dial to a single name does not check the cluster's history, so it may reach a former
         // primary. A pooler hides its server, and may change it at any time.
         let servers = self.main.dialer().context.config.endpoint.servers();

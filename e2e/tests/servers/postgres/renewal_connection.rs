@@ -1,19 +1,24 @@
 //! Tests of the second connection, which keeps renewals from queueing behind durable commits.
 
-use std::time::Duration;
+use std::{pin::pin, time::Duration};
 
 use pawl_backends::postgres::PostgresMode;
 use pawl_e2e::{
-    harness::{AcquireRequestExt as _, acquire_request, wait_for},
+    harness::{AcquireRequestExt as _, BackendHandle, acquire_request, key, wait_for},
     server::{
         free_port,
         pgbouncer::PgBouncer,
         postgres::{PostgresOptions, PostgresServer, multi_host_url},
-        proxy::TcpProxy,
+        proxy::{ProxyFault, TcpProxy},
     },
 };
-use pawl_lock::{backend::BackendEvent, lease::LockMode};
+use pawl_lock::{
+    BackendToken,
+    backend::{AcquireRequest, BackendEvent},
+    lease::LockMode,
+};
 use rustix::process::Signal;
+use tokio::time::timeout;
 
 use super::fixture::{
     EXTENDED, FROM_SIDECAR_SESSIONS, MODES, as_user, config_at, declare_lossless,
@@ -51,6 +56,63 @@ fn start_lossless_server() -> PostgresServer {
     let server = PostgresServer::start(PostgresOptions::default());
     declare_lossless(&server);
     server
+}
+
+/// Starts such a server, and takes a key with a sidecar that then disconnects.
+async fn start_server_with_hold(
+    mode: PostgresMode,
+) -> (PostgresServer, AcquireRequest, BackendToken) {
+    let server = start_lossless_server();
+    let held = acquire_request("k");
+    let token = spawn_backend_at(&server, mode)
+        .expect_granted(&held)
+        .await
+        .token;
+
+    wait_for_sessions(&server, 0).await;
+    (server, held, token)
+}
+
+/// A backend with a proxy for each of its connections. Its URL lists two servers, but neither
+/// connection can be replaced.
+struct ProxiedBackend {
+    sidecar: BackendHandle,
+    main: TcpProxy,
+    second: TcpProxy,
+    _host: MovableHost,
+}
+
+impl ProxiedBackend {
+    /// Returns while the second connection is being dialed.
+    async fn start([main_port, second_port]: [u16; 2]) -> Self {
+        let main = TcpProxy::start(main_port).await;
+        let second = TcpProxy::start(second_port).await;
+        let host = MovableHost::start(main.port()).await;
+        let closed_port = free_port();
+
+        let url = multi_host_url([host.port, closed_port]);
+        let mut config = config_at(&url, PostgresMode::Row);
+        // With this ttl, a connection counts as silent only after 5 s.
+        config.ttl = config.max_ttl;
+        let mut sidecar = open_backend(config);
+        sidecar.inspect(&key("k")).await;
+
+        host.move_to(second.port());
+        second.set_fault(ProxyFault::DelayAll);
+        sidecar.start_background_task();
+        wait_for("the dial of the second connection")
+            .until(async || second.accepted_count() > 0)
+            .await;
+        host.move_to(closed_port);
+        second.set_fault(ProxyFault::None);
+
+        Self {
+            sidecar,
+            main,
+            second,
+            _host: host,
+        }
+    }
 }
 
 #[tokio::test]
@@ -133,28 +195,32 @@ async fn holds_are_renewed_while_it_is_frozen_and_cannot_be_replaced() {
     }
 }
 
-/// The main connection is frozen, and cannot be replaced once the second has taken the last slot.
 #[tokio::test]
-async fn a_renewal_in_flight_uses_it_as_soon_as_it_opens() {
-    for mode in MODES {
-        let server = start_lossless_server();
-        server.sql("CREATE ROLE app LOGIN CONNECTION LIMIT 2");
-        grant_documented_rights(&server, "pawl", "app");
-        let mut config = as_user(config_at(&server.url(), mode), "app", "");
-        // With this ttl, the second connection opens before the main one counts as silent.
-        config.ttl = config.max_ttl;
-        let sidecar = spawn_backend(config);
-        let held = acquire_request("k");
-        let token = sidecar.expect_granted(&held).await.token;
-        wait_for_sessions(&server, 2).await;
+async fn a_renewal_in_flight_uses_it_if_it_may_lead_to_another_server() {
+    let (former, held, token) = start_server_with_hold(PostgresMode::Row).await;
+    let primary = former.start_lagging_standby();
+    primary.promote();
+    let pooler = PgBouncer::start(&former, "transaction", 4);
 
-        // During this call, the backend notices the end of the second connection.
-        Session::Second.terminate(&server);
-        sidecar.inspect(&held.key).await;
-
-        server.signal_process(&Session::Main.select_pid(), Signal::STOP);
-        assert_eq!(sidecar.renew(&held, token).await, EXTENDED, "{mode:?}");
+    for ports in [[former.port(), primary.port()], [pooler.port(); 2]] {
+        let backend = ProxiedBackend::start(ports).await;
+        backend.main.set_fault(ProxyFault::DelayAll);
+        assert_eq!(backend.sidecar.renew(&held, token).await, EXTENDED);
     }
+}
+
+/// On a slow server, the two copies of a renewal would get in each other's way.
+#[tokio::test]
+async fn a_renewal_in_flight_is_not_repeated_on_the_same_server() {
+    let (server, held, token) = start_server_with_hold(PostgresMode::Row).await;
+    let backend = ProxiedBackend::start([server.port(); 2]).await;
+    backend.main.set_fault(ProxyFault::DelayAll);
+
+    let mut renewal = pin!(backend.sidecar.renew(&held, token));
+    assert!(timeout(Duration::from_secs(1), &mut renewal).await.is_err());
+
+    backend.main.set_fault(ProxyFault::None);
+    assert_eq!(renewal.await, EXTENDED);
 }
 
 /// The former primary keeps running, and would keep confirming renewals. Either a health check
@@ -164,14 +230,8 @@ async fn it_follows_a_promotion() {
     let reconnects = [None, Some(Session::Main), Some(Session::Second)];
     let cases = MODES.map(|mode| reconnects.map(|session| (mode, session)));
     for case @ (mode, reconnected) in cases.into_iter().flatten() {
-        let first = start_lossless_server();
-        let held = acquire_request("k");
-        let token = spawn_backend_at(&first, mode)
-            .expect_granted(&held)
-            .await
-            .token;
+        let (first, held, token) = start_server_with_hold(mode).await;
         let second = first.start_lagging_standby();
-        wait_for_sessions(&first, 0).await;
 
         let url = multi_host_url([first.port(), second.port()]);
         let sidecar = spawn_backend(config_at(&url, mode));
@@ -199,15 +259,9 @@ async fn it_follows_a_promotion() {
 #[tokio::test]
 async fn it_does_not_lead_the_main_one_to_a_former_primary() {
     for mode in MODES {
-        let former = start_lossless_server();
-        let held = acquire_request("k");
-        let token = spawn_backend_at(&former, mode)
-            .expect_granted(&held)
-            .await
-            .token;
+        let (former, held, token) = start_server_with_hold(mode).await;
         let primary = former.start_lagging_standby();
         primary.promote();
-        wait_for_sessions(&former, 0).await;
 
         let host = MovableHost::start(primary.port()).await;
         let sidecar = spawn_backend(config_at(&multi_host_url([host.port]), mode));
@@ -227,34 +281,22 @@ async fn it_does_not_lead_the_main_one_to_a_former_primary() {
     }
 }
 
-/// The URL lists two servers, and one name moves between the primary and its pooler. The
-/// connections then seem to lead to different servers.
+/// Only one connection uses the server's pooler, so the two seem to lead to different servers.
 #[tokio::test]
 async fn it_does_not_displace_the_main_one_if_either_uses_a_pooler() {
-    for is_main_pooled in [false, true] {
-        let server = start_lossless_server();
-        let pooler = PgBouncer::start(&server, "transaction", 4);
-        let mut ports = [server.port(), pooler.port()];
-        if is_main_pooled {
-            ports.reverse();
-        }
+    let (server, held, token) = start_server_with_hold(PostgresMode::Row).await;
+    let pooler = PgBouncer::start(&server, "transaction", 4);
 
-        // Each connection has a proxy of its own, which shows whether it is open.
-        let main = TcpProxy::start(ports[0]).await;
-        let second = TcpProxy::start(ports[1]).await;
-        let host = MovableHost::start(main.port()).await;
-        let url = multi_host_url([host.port, free_port()]);
-        let mut sidecar = open_backend(config_at(&url, PostgresMode::Row));
-        let held = acquire_request("k");
-        let token = sidecar.expect_granted(&held).await.token;
-
-        host.move_to(second.port());
-        sidecar.start_background_task();
+    for ports in [
+        [server.port(), pooler.port()],
+        [pooler.port(), server.port()],
+    ] {
+        let backend = ProxiedBackend::start(ports).await;
         wait_for("a renewal to discard the second connection")
             .until(async || {
-                assert_eq!(sidecar.renew(&held, token).await, EXTENDED);
-                assert_eq!(main.open_count(), 1, "{is_main_pooled}");
-                second.forwarded_bytes() > 0 && second.open_count() == 0
+                assert_eq!(backend.sidecar.renew(&held, token).await, EXTENDED);
+                assert_eq!(backend.main.open_count(), 1);
+                backend.second.forwarded_bytes() > 0 && backend.second.open_count() == 0
             })
             .await;
     }

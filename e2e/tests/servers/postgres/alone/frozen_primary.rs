@@ -44,6 +44,7 @@ async fn a_promotion_costs_no_lease() {
         .await;
         wait_for_sessions(&primary, 2 * usize::from(PODS)).await;
 
+        // The promotion must end before the first reconnect, which is a sixth of the ttl away.
         proxy.set_fault(ProxyFault::DelayAll);
         standby.promote();
         sleep(3 * TTL).await;
