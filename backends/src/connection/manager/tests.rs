@@ -146,6 +146,11 @@ async fn a_response_that_arrived_during_a_stall_is_not_silence() {
 
 #[tokio::test(start_paused = true)]
 async fn the_debug_log_follows_a_connection() {
+    // If there is only one subscriber, tracing lets the first thread that reaches an event decide
+    // for good whether it is enabled. That may be the thread of another test, which has none.
+    let silent = tracing_subscriber::fmt().with_max_level(tracing::level_filters::LevelFilter::OFF);
+    let _second_subscriber = tracing::Dispatch::new(silent.finish());
+
     let log = tempfile::NamedTempFile::new().unwrap();
     let subscriber = tracing_subscriber::fmt()
         .with_max_level(tracing::Level::DEBUG)
