@@ -19,7 +19,10 @@ class OutOfMemoryTest {
   void lossesAreStillSignalled(String collector, @TempDir Path directory) throws Exception {
     try (Sidecar sidecar = Sidecar.start(directory, "{\"backend\": {\"memory\": {}}}")) {
       String java = Path.of(System.getProperty("java.home"), "bin", "java").toString();
-      var builder = new ProcessBuilder(java, "-Xmx16m", collector, Application.class.getName());
+      // With its overhead limit, G1 can throw another error after the heap has been freed.
+      var builder =
+          new ProcessBuilder(
+              java, "-Xmx16m", collector, "-XX:-UseGCOverheadLimit", Application.class.getName());
       builder.environment().put("CLASSPATH", System.getProperty("java.class.path"));
       builder.environment().put("PAWL_URL", sidecar.url());
 
