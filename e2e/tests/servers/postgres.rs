@@ -25,6 +25,7 @@ mod purge;
 mod race;
 mod recovery;
 mod renewal_connection;
+mod repeated_acquires;
 mod revisions;
 mod roles;
 mod sessions;

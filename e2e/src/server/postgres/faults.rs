@@ -9,6 +9,7 @@ use super::{
     PostgresOptions, PostgresServer, SERVER_TIMEOUT, as_server_user, bin_dir, client_command,
     create_temp_dir, free_port, path_str, run,
 };
+use crate::server::clock::ShiftedClock;
 
 impl PostgresServer {
     /// Shuts the server down cleanly (SIGINT), which terminates all client sessions.
@@ -181,7 +182,21 @@ impl PostgresServer {
     /// If the standby cannot be created.
     #[must_use]
     pub fn start_standby_through(&self, port: u16) -> Self {
+        self.start_standby(self.options.clone(), port)
+    }
+
+    /// Like [`Self::start_streaming_standby`], but the standby has its own wall clock.
+    ///
+    /// # Panics
+    /// If the standby cannot be created.
+    #[must_use]
+    pub fn start_standby_with_clock(&self, clock: &ShiftedClock) -> Self {
         let mut options = self.options.clone();
+        options.environment.extend(clock.environment());
+        self.start_standby(options, self.port)
+    }
+
+    fn start_standby(&self, mut options: PostgresOptions, port: u16) -> Self {
         let primary = format!("host={} port={port} user=postgres", options.address);
         options.settings.push(("primary_conninfo", primary));
         let standby = self.start_copy(options, Some("standby.signal"));

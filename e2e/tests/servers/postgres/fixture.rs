@@ -119,6 +119,14 @@ pub(super) async fn wait_for_waiters(server: &PostgresServer, count: u64) {
         .await;
 }
 
+/// Waits until the server has exactly `count` holds. A standby may not even have the schema yet.
+pub(super) async fn wait_for_holds(server: &PostgresServer, count: usize) {
+    let holds = || server.try_sql("SELECT key FROM pawl.holds");
+    wait_for(&format!("exactly {count} holds"))
+        .until(async || holds().is_ok_and(|holds| holds.len() == count))
+        .await;
+}
+
 /// The SQL clauses that select the sessions of sidecars.
 pub(super) const FROM_SIDECAR_SESSIONS: &str =
     "FROM pg_stat_activity WHERE application_name LIKE 'pawl/%'";
