@@ -9,6 +9,7 @@ mod cluster;
 mod conformance;
 mod failovers;
 mod fixture;
+mod former_primary;
 mod heartbeats;
 mod hints;
 mod holds;
