@@ -34,6 +34,7 @@ jobs:
           - nemesis BACKEND=advisory SECONDS=3600
           - nemesis BACKEND=row SECONDS=3600
           - nemesis BACKEND=pooled SECONDS=3600
+          - nemesis BACKEND=promotion SECONDS=3600
           - nemesis BACKEND=etcd SECONDS=3600
           - nemesis BACKEND=zookeeper SECONDS=3600
           - nemesis BACKEND=kubernetes SECONDS=3600

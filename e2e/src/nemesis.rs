@@ -290,7 +290,11 @@ async fn acquire_with_retries(
     if is_acquired { Ok(()) } else { Err(last_error) }
 }
 
-fn write_history(dir: &Path, name: &str, history: &[HistoryEntry]) {
+/// Writes a history to `name.jsonl` in `dir`.
+///
+/// # Panics
+/// If the directory is not writable.
+pub fn write_history(dir: &Path, name: &str, history: &[HistoryEntry]) {
     fs::create_dir_all(dir).expect("the directory is writable");
     let path = dir.join(format!("{name}.jsonl"));
     fs::write(path, history::to_json_lines(history)).expect("the directory is writable");

@@ -151,6 +151,35 @@ impl LockOperation {
         }
     }
 
+    /// Generates an exclusive or shared operation that waits for `key`. Most of these leases are
+    /// short, and the others outlast the `ttl`.
+    pub(super) fn random_turn(
+        rng: &mut StdRng,
+        policy: &'static str,
+        key: &str,
+        ttl: Duration,
+    ) -> Self {
+        let ttls = if rng.random_bool(0.07) {
+            1.1..2.0
+        } else {
+            0.0..0.05
+        };
+        let hold_time = ttl.mul_f64(rng.random_range(ttls));
+
+        Self {
+            is_shared: rng.random_bool(0.3),
+            method: if rng.random() {
+                AcquireMethod::Plain
+            } else {
+                AcquireMethod::Stream
+            },
+            check: Some(LeaseCheck::Get),
+            hold_time,
+            max_wait: ttl * rng.random_range(1..10),
+            ..Self::try_lock(policy, key)
+        }
+    }
+
     /// Generates the next operation for a worker with the given role. `elapsed` is the time since
     /// the start of the round.
     pub(super) fn random(

@@ -1,7 +1,7 @@
 //! A light and regular workload, for tests that bring their own fault.
 //!
 //! At each sidecar, one worker stands for leader, one takes turns on a contended key, and one tries
-//! keys that nobody has used before.
+//! keys that nobody has used before. [`SteadyWorkload::start_random`] has other workers instead.
 
 use std::{
     thread::{self, JoinHandle},
@@ -9,6 +9,7 @@ use std::{
 };
 
 use futures::future::join_all;
+use rand::{SeedableRng as _, rngs::StdRng};
 use tokio::{runtime, sync::watch};
 
 use super::{operation::LockOperation, round::RoundContext, worker::Worker};
@@ -47,11 +48,37 @@ pub struct SteadyWorkload {
 impl SteadyWorkload {
     /// Starts the workers, which use the policy [`POLICY_NAME`].
     pub fn start(sidecars: &[SidecarProcess]) -> Self {
+        Self::launch(sidecars, || OPERATIONS.into())
+    }
+
+    /// Starts one worker for each key at each sidecar. They take exclusive and shared leases of
+    /// random lengths, up to twice the policy's `ttl`.
+    pub fn start_random(
+        sidecars: &[SidecarProcess],
+        keys: &[&'static str],
+        ttl: Duration,
+        rng: &mut StdRng,
+    ) -> Self {
+        Self::launch(sidecars, || {
+            let operations = keys.iter().map(|&key| {
+                let mut rng = StdRng::from_rng(rng);
+                move || LockOperation::random_turn(&mut rng, POLICY_NAME, key, ttl)
+            });
+            operations.collect()
+        })
+    }
+
+    /// Calls `operations` for each sidecar, and starts a worker for each function that it returns.
+    fn launch<F>(sidecars: &[SidecarProcess], mut operations: impl FnMut() -> Vec<F>) -> Self
+    where
+        F: FnMut() -> LockOperation + Send + 'static,
+    {
         let fencing_enabled = true;
         let context = RoundContext::new(fencing_enabled);
         let stop = watch::Sender::new(false);
 
-        let assignments = (0..sidecars.len()).flat_map(|index| OPERATIONS.map(|it| (index, it)));
+        let assignments = (0..sidecars.len())
+            .flat_map(|index| operations().into_iter().map(move |it| (index, it)));
         let mut workers = Vec::new();
         for (number, (sidecar, operation)) in (0..).zip(assignments) {
             let worker = Worker {

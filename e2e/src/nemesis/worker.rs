@@ -116,7 +116,7 @@ impl Worker {
     }
 
     /// Runs the operations of `next`, with a pause before each, until `stop` is set.
-    pub(super) async fn repeat(mut self, pause: Duration, next: fn() -> LockOperation) {
+    pub(super) async fn repeat(mut self, pause: Duration, mut next: impl FnMut() -> LockOperation) {
         while self.sleep_unless_stopped(pause).await {
             self.run_operation(&next()).await;
         }

@@ -6,7 +6,12 @@ use pawl_e2e::server::postgres::{PostgresOptions, PostgresServer};
 use serde_json::json;
 use tokio::{task::block_in_place, time::sleep};
 
-use crate::scenarios::cron::{TTL, check_job};
+use crate::scenarios::{
+    cron::{TTL, check_job},
+    nemesis::round_seeds,
+};
+
+mod promotion;
 
 nemesis_test!(
     #[ignore = "runs rounds of faults for minutes"]
@@ -20,6 +25,14 @@ nemesis_test!(
     #[ignore = "runs rounds of faults for minutes"]
     pooled_keeps_its_guarantees: Pooled
 );
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "runs rounds of faults for minutes"]
+async fn promotion_keeps_its_guarantees() {
+    for seed in round_seeds("promotion", promotion::ROUND_COUNT) {
+        promotion::run_round(seed).await;
+    }
+}
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "runs a job for half a minute"]

@@ -223,7 +223,7 @@ fn reported_expiry(entry: &HistoryEntry) -> Option<u64> {
 }
 
 /// Returns the grants of the keys that start with `prefix`.
-fn grants<'a>(
+pub(crate) fn grants<'a>(
     history: &'a [HistoryEntry],
     prefix: &'a str,
 ) -> impl Iterator<Item = &'a HistoryEntry> {

@@ -39,11 +39,11 @@ pub(crate) fn history_directory() -> PathBuf {
     Path::new(env!("CARGO_TARGET_TMPDIR")).join("nemesis")
 }
 
-fn regression_seeds(backend: BackendSetup) -> impl Iterator<Item = u64> {
+fn regression_seeds(backend: &str) -> impl Iterator<Item = u64> {
     let lines = REGRESSION_SEEDS
         .lines()
         .filter(|line| !line.starts_with('#'));
-    let seeds = lines.filter_map(move |line| line.strip_prefix(backend.name()));
+    let seeds = lines.filter_map(move |line| line.strip_prefix(backend));
     seeds.map(|seed| seed.trim().parse().unwrap())
 }
 
@@ -51,9 +51,9 @@ fn regression_seeds(backend: BackendSetup) -> impl Iterator<Item = u64> {
 /// faults. `make nemesis`, which also runs every night, picks random seeds.
 const DEFAULT_SEED: u64 = 1;
 
-/// Runs the regression seeds and then new seeds: at least one, and more until
-/// `PAWL_NEMESIS_SECONDS` have passed. Returns the number of failed rounds.
-async fn run_rounds(backend: BackendSetup, packets: Option<PacketFilter>) -> u32 {
+/// Yields the regression seeds and then new seeds: `default_count` of them, or with
+/// `PAWL_NEMESIS_SECONDS` at least one, and more until that time has passed.
+pub(crate) fn round_seeds(backend: &str, default_count: u64) -> impl Iterator<Item = u64> {
     let clock = Clock::system();
     let start = clock.now();
     let seconds = parse_env("PAWL_NEMESIS_SECONDS");
@@ -64,13 +64,22 @@ async fn run_rounds(backend: BackendSetup, packets: Option<PacketFilter>) -> u32
         (None, Some(_)) => rand::random::<u32>().into(),
     };
 
+    let min_count = if seconds.is_some() { 1 } else { default_count };
+    let new_seeds = (first_seed..).take_while(move |seed| {
+        seed - first_seed < min_count || clock.now().saturating_since(start) < duration
+    });
+    regression_seeds(backend).chain(new_seeds)
+}
+
+/// Runs the rounds of [`round_seeds`], and returns the number of those that failed.
+async fn run_rounds(backend: BackendSetup, packets: Option<PacketFilter>) -> u32 {
+    let seeds = round_seeds(backend.name(), 1);
     let mut nemesis = Nemesis::start(backend, packets).await;
     let mut failed = 0;
     // With a random seed, the faults of a round may leave no quiet moment for some of the checks.
     // So each level of guarantees needs only one round that has tested enough.
     let mut is_tested_by_level = BTreeMap::new();
-    let regression_rounds = regression_seeds(backend).count();
-    for (round, seed) in regression_seeds(backend).chain(first_seed..).enumerate() {
+    for seed in seeds {
         let plans = [
             Some(RoundPlan::strict(backend, seed)),
             RoundPlan::lossy(backend, seed),
@@ -88,10 +97,6 @@ async fn run_rounds(backend: BackendSetup, packets: Option<PacketFilter>) -> u32
             .await;
             failed += u32::from(!report.violations.is_empty());
             *is_tested_by_level.entry(report.plan.level).or_insert(false) |= report.is_meaningful();
-        }
-
-        if round >= regression_rounds && clock.now().saturating_since(start) >= duration {
-            break;
         }
     }
 
