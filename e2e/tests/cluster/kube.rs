@@ -32,6 +32,8 @@ pub(super) struct KubeCluster {
     own_layout: Option<ClusterLayout>,
     clock: Clock,
     helm: Helm,
+    /// The namespaces that existed before the tests, as `namespace/NAME`.
+    initial_namespaces: Vec<String>,
 }
 
 impl KubeCluster {
@@ -54,12 +56,15 @@ impl KubeCluster {
     }
 
     fn new(kubeconfig: PathBuf, own_layout: Option<ClusterLayout>) -> Self {
-        Self {
+        let mut kube = Self {
             kubeconfig,
             own_layout,
             clock: Clock::system(),
             helm: Helm::new(),
-        }
+            initial_namespaces: Vec::new(),
+        };
+        kube.initial_namespaces = kube.namespaces();
+        kube
     }
 
     /// Returns the path of the cluster's kubeconfig file.
@@ -180,6 +185,23 @@ impl KubeCluster {
                 "apiVersion: v1\nkind: Namespace\nmetadata:\n  name: {name}\n  labels:\n    pod-security.kubernetes.io/enforce: restricted\n"
             ),
         );
+    }
+
+    /// Deletes all namespaces that the tests have created, and waits until they are gone.
+    pub(super) fn delete_test_namespaces(&self) {
+        let mut created = self.namespaces();
+        created.retain(|namespace| !self.initial_namespaces.contains(namespace));
+
+        if !created.is_empty() {
+            let mut args = vec!["delete", "--ignore-not-found"];
+            args.extend(created.iter().map(String::as_str));
+            self.run(&args);
+        }
+    }
+
+    fn namespaces(&self) -> Vec<String> {
+        let names = self.run(&["get", "namespaces", "-o", "name"]);
+        names.lines().map(str::to_owned).collect()
     }
 
     /// Calls `check` four times a second until it returns a value, and returns that value. Panics

@@ -44,6 +44,7 @@ mod mesh;
 mod monitoring;
 mod on_call;
 mod policies;
+mod reset;
 mod secrets;
 mod tenants;
 mod upgrade;
@@ -73,6 +74,8 @@ macro_rules! tests {
 /// All tests, in the order in which they run. They need the chart, which `main` installs first. The
 /// second to last test uninstalls it, and the last one starts its own cluster.
 const TESTS: &[ClusterTest] = tests![
+    reset::a_failed_test_leaves_nothing_behind
+        => "installs the chart again",
     install::one_replica_leads_at_any_replica_count
         => "scales the operator several times",
     install::helm_test_passes,
@@ -193,7 +196,8 @@ impl ClusterTest {
             .with_ignored_flag(self.long_because.is_some())
     }
 
-    /// Runs the test and prints its duration. After a failure, also prints the cluster's state.
+    /// Runs the test and prints its duration. After a failure, also prints the cluster's state, and
+    /// resets it for the next test.
     fn run_in(&self, kube: &KubeCluster) -> Result<Completion, Failed> {
         if let Some(reason) = reason_to_ignore(self.name, kube) {
             return Ok(Completion::ignored_with(reason));
@@ -206,6 +210,8 @@ impl ClusterTest {
 
         if let Err(panic) = result {
             kube.dump_state();
+            // If this fails too, its message is printed, and the test's own failure is reported.
+            drop(catch_unwind(AssertUnwindSafe(|| reset::reset(kube))));
             resume_unwind(panic);
         }
         Ok(Completion::Completed)
