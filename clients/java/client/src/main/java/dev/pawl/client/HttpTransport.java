@@ -114,26 +114,31 @@ final class HttpTransport implements Transport {
     return text.append("\r\n").append(body).toString().getBytes(UTF_8);
   }
 
-  private static SocketAddress parseUrl(String url) {
+  static SocketAddress parseUrl(String url) {
     String expected =
         "the url (PAWL_URL) must be http://HOST:PORT, unix:/PATH or memory:, but is " + url;
+
+    // URI refuses an underscore in a host, but the names in Docker Compose often have one.
+    String masked = url.replace('_', 'x');
 
     URI uri;
     try {
       if (url.startsWith("unix:/")) {
         return UnixDomainSocketAddress.of(url.substring("unix:".length()));
       }
-      uri = new URI(url);
+      uri = new URI(masked);
     } catch (URISyntaxException | InvalidPathException e) {
       throw InvalidException.field(expected);
     }
 
     String origin = "http://" + uri.getHost() + (uri.getPort() < 0 ? "" : ":" + uri.getPort());
-    if (uri.getPort() > 65_535 || !(url.equals(origin) || url.equals(origin + "/"))) {
+    if (uri.getPort() > 65_535 || !(masked.equals(origin) || masked.equals(origin + "/"))) {
       throw InvalidException.field(expected);
     }
+
+    String host = url.substring("http://".length()).substring(0, uri.getHost().length());
     int port = uri.getPort() < 0 ? 80 : uri.getPort();
-    return InetSocketAddress.createUnresolved(uri.getHost(), port);
+    return InetSocketAddress.createUnresolved(host, port);
   }
 
   /** Reads the token for each request, because the sidecar creates the file when it starts. */

@@ -4,6 +4,7 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import com.google.gson.JsonObject;
+import java.net.InetSocketAddress;
 import java.time.Duration;
 import java.time.Instant;
 import java.time.temporal.ChronoUnit;
@@ -30,6 +31,21 @@ class PawlClientTest {
         .isInstanceOf(InvalidException.class);
     assertThatThrownBy(() -> pawl.lead("k", DEFAULTS.withShared(true), lease -> {}))
         .isInstanceOf(InvalidException.class);
+  }
+
+  @Test
+  void aHostMayHaveAnUnderscore() {
+    for (String host : List.of("pawl_sidecar", "_a.b_", "[::1]")) {
+      String url = "http://" + host + ":4600";
+      PawlClient.builder().url(url).build().close();
+      assertThat(HttpTransport.parseUrl(url))
+          .isEqualTo(InetSocketAddress.createUnresolved(host, 4600));
+    }
+
+    for (String rest : List.of(":4600", "a_b:port", "a_b:65536", "$(A_B):1", "me@a_b", "a_b/v1")) {
+      assertThatThrownBy(() -> PawlClient.builder().url("http://" + rest).build(), "%s", rest)
+          .isInstanceOf(InvalidException.class);
+    }
   }
 
   @Test
