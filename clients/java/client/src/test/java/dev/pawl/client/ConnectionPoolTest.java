@@ -65,6 +65,23 @@ class ConnectionPoolTest {
     assertThat(Threads.timerCount()).isLessThanOrEqualTo(before);
   }
 
+  /** The close races with the poller's selection, so this takes many attempts. */
+  @Test
+  void thePollerEndsWithTheLastConnection() throws Exception {
+    for (int i = 0; i < 1000; i++) {
+      try (PawlClient pawl = newClient()) {
+        pawl.lock("k").close();
+      }
+
+      for (Thread thread : Thread.getAllStackTraces().keySet()) {
+        if (thread.getName().equals("pawl-poller")) {
+          thread.join(10_000);
+          assertThat(thread.isAlive()).as("the poller runs after close %d", i).isFalse();
+        }
+      }
+    }
+  }
+
   private PawlClient newClient() {
     return PawlClient.builder().url(sidecar.url()).build();
   }
