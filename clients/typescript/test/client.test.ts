@@ -1,10 +1,11 @@
 /** Tests what is specific to this language. The conformance suite tests the shared contract. */
 
 import assert from "node:assert/strict";
-import { getEventListeners, once } from "node:events";
+import { EventEmitter, getEventListeners, once } from "node:events";
 import { test } from "node:test";
 import { Client, type Lease, LostError } from "@pawl/client";
 import { MemorySidecar } from "@pawl/client/testing";
+import { lastValueFrom, of } from "rxjs";
 
 function setUp() {
   const sidecar = new MemorySidecar();
@@ -132,6 +133,29 @@ test("once does not mark a generator, whose body has not run", async () => {
     await assert.rejects(run(generator), { name: "InvalidError", message: /generator/ });
   }
   assert.equal((await run(() => {})).ran, true);
+});
+
+test("an observable is refused, its key is released, and its job is not marked", async () => {
+  const { locks } = setUp();
+  const job = { keepMs: 60_000, waitMs: 0 };
+  const refusal = { name: "InvalidError", message: /an observable.*lastValueFrom/ };
+
+  for (const work of [(): unknown => of(42), async () => of(42)]) {
+    await assert.rejects(locks.withLock("k", work), refusal);
+    await assert.rejects(locks.once("k", work, job), refusal);
+    await assert.rejects(locks.lead("k", work), refusal);
+  }
+  assert.equal((await locks.once("k", () => lastValueFrom(of(42)), job)).ran, true);
+});
+
+test("a result that only resembles an observable is returned", async () => {
+  const { locks } = setUp();
+  const subscriber = Object.assign(new EventEmitter(), { subscribe() {} });
+  const rpcStub = new Proxy({}, { get: (_, name) => (name === "then" ? undefined : () => {}) });
+
+  for (const result of [subscriber, rpcStub, { subscribe: true, lift: 2 }, null]) {
+    assert.equal(await locks.withLock("k", () => result), result);
+  }
 });
 
 test("lead reports its own loss, but ends with that of another lock", async () => {

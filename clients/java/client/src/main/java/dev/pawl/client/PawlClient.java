@@ -138,6 +138,7 @@ public final class PawlClient implements AutoCloseable {
    * @param work the work, which must begin and commit its own transactions
    * @return what the work returns
    * @throws E if the work fails
+   * @throws InvalidException if the result shows that the work is {@linkplain ValueWork incomplete}
    * @throws HeldException if the key is still busy after the wait
    * @throws LostException if the lease was lost; its cause is the work's own exception, if any
    * @throws InterruptedException if the thread is interrupted by anything but a loss
@@ -350,7 +351,9 @@ public final class PawlClient implements AutoCloseable {
   private static <T, E extends Exception> T runOrClose(Lease lease, ValueWork<T, E> work)
       throws E, InterruptedException {
     try {
-      return work.run(lease.interruptOnLoss());
+      T result = work.run(lease.interruptOnLoss());
+      DeferredWork.refuse(result);
+      return result;
     } catch (Throwable failure) {
       try {
         lease.close();

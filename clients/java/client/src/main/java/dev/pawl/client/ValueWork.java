@@ -3,6 +3,11 @@ package dev.pawl.client;
 /**
  * Work that has a result. Its thread is interrupted when its lease is lost.
  *
+ * <p><strong>The work must be complete when it returns.</strong> A result that is a {@code
+ * Publisher}, such as a {@code Mono}, causes an {@link InvalidException}. So does a {@code Future}
+ * or a {@code CompletionStage} that has not succeeded. The key is released, although work that has
+ * started goes on.
+ *
  * @param <T> the result
  * @param <E> the checked exception that the work may throw
  */

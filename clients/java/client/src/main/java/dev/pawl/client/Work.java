@@ -6,6 +6,11 @@ package dev.pawl.client;
  * <p><strong>The work must not swallow an interrupt.</strong> It has to throw, or return with the
  * thread still interrupted. Otherwise a job that has stopped early is marked as done.
  *
+ * <p><strong>The work must be complete when it returns.</strong> The client sees no result, so it
+ * cannot tell that an {@code @Async} method still runs, or that nobody has subscribed to a {@code
+ * Mono}. It would release the key, and mark the job as done. Wait inside the work, for example with
+ * {@code join()} or {@code block()}.
+ *
  * @param <E> the checked exception that the work may throw
  */
 @FunctionalInterface
