@@ -7,9 +7,15 @@ groups:
   - name: pawl.locks
     rules:
       - alert: PawlLeasesLost
-        # Only losses that the backend or the network caused.
+        # Only losses that the backend or the network caused. `increase` misses those before a
+        # sidecar's first scrape, so all losses of a sidecar count while it is younger than the range.
         expr: |
           sum by (namespace, policy, backend, reason) (
+            (
+              pawl_leases_lost_total{reason=~"expired|given_up|not_owner|session_lost"} > 0
+              and on (instance) time() - process_start_time_seconds < 300
+            )
+            or
             increase(pawl_leases_lost_total{reason=~"expired|given_up|not_owner|session_lost"}[5m])
           ) > 0
         labels:
@@ -222,9 +228,11 @@ groups:
             sidecar.
           runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlsidecarsmissing
       - alert: PawlCertificateExpiring
-        # Every issuer should have renewed the certificate long before its last hour.
+        # Every issuer should have renewed the certificate long before its last hour. The gauge is 0
+        # for an operator's first seconds.
         expr: |
           min by (namespace, pod) (pawl_operator_certificate_expiry_timestamp_seconds) - time() < 3600
+        for: 5m
         labels:
           severity: critical
         annotations:

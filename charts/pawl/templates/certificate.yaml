@@ -23,6 +23,10 @@ spec:
   secretName: {{ include "pawl.webhook" . }}-tls
   duration: {{ .Values.webhook.certificates.certManager.duration }}
   renewBefore: {{ .Values.webhook.certificates.certManager.renewBefore }}
+  {{- if not $issuer }}
+  # A self-signed certificate needs a subject. The DNS name could exceed its limit of 64 bytes.
+  commonName: {{ include "pawl.webhook" . }}
+  {{- end }}
   dnsNames:
     - {{ include "pawl.webhook" . }}.{{ .Release.Namespace }}.svc
   privateKey:

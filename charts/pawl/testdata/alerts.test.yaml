@@ -160,6 +160,38 @@ tests:
       - alertname: PawlLeasesLost
         eval_time: 12m
         exp_alerts: []
+  - name: a pod loses three leases before its first scrape; the losses of an old pod do not count
+    interval: 30s
+    input_series:
+      - series: pawl_leases_lost_total{namespace="shop",instance="a",policy="payments",backend="redis",reason="expired"}
+        values: _x20 3x20
+      - series: process_start_time_seconds{namespace="shop",instance="a"}
+        values: _x20 580x20
+      - series: pawl_leases_lost_total{namespace="shop",instance="b",policy="payments",backend="redis",reason="expired"}
+        values: _x20 7x20
+      - series: process_start_time_seconds{namespace="shop",instance="b"}
+        values: _x20 0x20
+    alert_rule_test:
+      - alertname: PawlLeasesLost
+        eval_time: 10m
+        exp_alerts: *PawlLeasesLost
+      - alertname: PawlLeasesLost
+        eval_time: 14m30s
+        exp_alerts: *PawlLeasesLost
+      - alertname: PawlLeasesLost
+        eval_time: 15m
+        exp_alerts: []
+  - name: a sidecar loses three leases, and then restarts
+    interval: 30s
+    input_series:
+      - series: pawl_leases_lost_total{namespace="shop",instance="a",policy="payments",backend="redis",reason="expired"}
+        values: 0x19 3 0x20
+      - series: process_start_time_seconds{namespace="shop",instance="a"}
+        values: 0x20 610x20
+    alert_rule_test:
+      - alertname: PawlLeasesLost
+        eval_time: 12m
+        exp_alerts: *PawlLeasesLost
   - name: an application hangs and its leases end at maxHold; a drain is nobody's fault
     interval: 30s
     input_series:
@@ -673,26 +705,35 @@ tests:
     interval: 30s
     input_series:
       - series: pawl_operator_certificate_expiry_timestamp_seconds{namespace="pawl-system",pod="a"}
-        values: 4200x20
+        values: 4200x40
       - series: pawl_operator_certificate_expiry_timestamp_seconds{namespace="pawl-system",pod="b"}
-        values: 90000x20
+        values: 90000x40
     alert_rule_test:
       - alertname: PawlCertificateExpiring
         eval_time: 9m
         exp_alerts: []
       - alertname: PawlCertificateExpiring
-        eval_time: 10m
+        eval_time: 15m
         exp_alerts: []
       - alertname: PawlCertificateExpiring
-        eval_time: 10m30s
+        eval_time: 15m30s
         exp_alerts: &PawlCertificateExpiring
           - exp_labels: { severity: critical, namespace: pawl-system, pod: a }
             exp_annotations:
-              summary: The certificate of Pawl's webhook expires in 59m 30s
+              summary: The certificate of Pawl's webhook expires in 54m 30s
               description: >-
                 The certificate of the pod a in pawl-system was not renewed. Once it expires, pods
                 that need a sidecar cannot be created. Check its issuer.
               runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlcertificateexpiring
       - alertname: PawlCertificateExpiring
-        eval_time: 15m30s
+        eval_time: 25m30s
+        exp_alerts: []
+  - name: an operator is scraped before it has loaded its certificate
+    interval: 30s
+    input_series:
+      - series: pawl_operator_certificate_expiry_timestamp_seconds{namespace="pawl-system",pod="a"}
+        values: 0 0 90000x20
+    alert_rule_test:
+      - alertname: PawlCertificateExpiring
+        eval_time: 30s
         exp_alerts: []

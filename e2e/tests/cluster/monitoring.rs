@@ -77,7 +77,7 @@ fn scrape_job(name: &str, service: &str, namespace: &str, port: u16) -> Value {
     })
 }
 
-/// Returns the chart's alert rules, with each range, offset and `for` divided by [`SPEEDUP`].
+/// Returns the chart's alert rules, with each range, offset, age and `for` divided by [`SPEEDUP`].
 fn shortened_rules() -> Value {
     let mut text = read_file(&chart_dir("pawl").join("files/alerts.yaml"));
     for minutes in 1..=60 {
@@ -86,6 +86,10 @@ fn shortened_rules() -> Value {
             .replace(&format!("[{minutes}m]"), &format!("[{seconds}s]"))
             .replace(&format!("[{minutes}m:]"), &format!("[{seconds}s:]"))
             .replace(&format!("offset {minutes}m"), &format!("offset {seconds}s"))
+            .replace(
+                &format!("process_start_time_seconds < {}\n", minutes * 60),
+                &format!("process_start_time_seconds < {seconds}\n"),
+            )
             .replace(&format!("for: {minutes}m\n"), &format!("for: {seconds}s\n"));
     }
     serde_yaml::from_str(&text).unwrap()

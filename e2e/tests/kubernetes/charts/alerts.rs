@@ -71,6 +71,28 @@ fn the_documented_scrape_configuration_is_that_of_the_demo() {
     assert!(page.contains(config.unwrap()), "{config:?}");
 }
 
+#[test]
+fn the_dashboard_counts_the_same_losses_as_the_alert() {
+    let dashboard = read_file(&chart_dir("pawl").join("files/dashboard.json"));
+    let dashboard: Value = serde_json::from_str(&dashboard).unwrap();
+    let mut panels = dashboard["panels"].as_array().unwrap().iter();
+    let panel = panels.find(|it| it["title"] == "Lost leases, last hour");
+    let rule = rules()
+        .into_iter()
+        .find(|it| it["alert"] == "PawlLeasesLost");
+
+    let reasons = |query: &Value| -> BTreeSet<String> {
+        let matchers = query["expr"].as_str().unwrap().split("reason=~").skip(1);
+        matchers
+            .map(|rest| rest.split('"').nth(1).unwrap().to_owned())
+            .collect()
+    };
+    assert_eq!(
+        reasons(&panel.unwrap()["targets"][0]),
+        reasons(&rule.unwrap())
+    );
+}
+
 /// Every rule has a test in which it fires and one in which it does not.
 #[test]
 fn each_rule_is_tested_both_firing_and_silent() {

@@ -212,3 +212,50 @@ fn every_pod_of_the_chart_gets_the_resources_of_the_operator() {
     let pods = rendered.matches(" containers:\n").count();
     assert_eq!(rendered.matches("cpu: 321m").count(), pods);
 }
+
+/// cert-manager warns of a self-signed certificate without a subject. Other issuers may restrict it.
+#[test]
+fn only_the_charts_own_issuer_gets_a_common_name() {
+    let common_name = |value: &str| {
+        let values = format!("webhook.certificates.mode=certManager,{value}");
+        let objects = Helm::new().objects("pawl", &["--set", &values]);
+        let certificate = objects.iter().find(|it| it["kind"] == "Certificate");
+        certificate.unwrap()["spec"]["commonName"].clone()
+    };
+
+    let longest = common_name(&format!("nameOverride={}", "n".repeat(40)));
+    assert!(
+        (1..=64).contains(&longest.as_str().unwrap().len()),
+        "{longest}"
+    );
+    assert!(common_name("webhook.certificates.certManager.issuerRef.name=ca").is_null());
+}
+
+#[test]
+fn the_notes_warn_of_monitors_that_kube_prometheus_stack_ignores() {
+    let helm = Helm::new();
+    let chart = chart_dir("pawl").display().to_string();
+    let has_warning = |values: &str| {
+        let output = helm.run([
+            "install",
+            "pawl",
+            &chart,
+            "--dry-run=client",
+            "--set",
+            values,
+        ]);
+        output.unwrap().contains("--set commonLabels.release=NAME")
+    };
+
+    assert!(!has_warning(""));
+    for kind in ["podMonitor", "serviceMonitor", "prometheusRule"] {
+        let enabled = format!("metrics.{kind}.enabled=true");
+        assert!(has_warning(&enabled), "{kind}");
+        assert!(!has_warning(&format!(
+            "{enabled},commonLabels.release=stack"
+        )));
+        assert!(!has_warning(&format!(
+            "{enabled},metrics.{kind}.labels.release=stack"
+        )));
+    }
+}
