@@ -138,7 +138,7 @@ fn a_job_may_clean_the_temporary_directory() {
 }
 
 #[test]
-fn the_crontab_line_prints_nothing_for_a_run_that_is_skipped() {
+fn the_crontab_line_runs_once_in_each_environment_and_skips_silently() {
     let setup = Setup::new();
     let docs = include_str!("../../../../docs/cron.md");
     let entry = docs
@@ -147,9 +147,10 @@ fn the_crontab_line_prints_nothing_for_a_run_that_is_skipped() {
     let line = entry.unwrap().replace("redis://cache", &setup.url);
     let line = line.replace("/opt/report", "echo ran");
 
-    let outputs = [(); 2].map(|()| setup.fixture.shell(&line).assert_exit(0));
+    let staging = line.replace("production", "staging");
+    let outputs = [&staging, &line, &line].map(|line| setup.fixture.shell(line).assert_exit(0));
 
-    assert_eq!(outputs, ["ran\n", ""]);
+    assert_eq!(outputs, ["ran\n", "ran\n", ""]);
 }
 
 #[test]

@@ -88,6 +88,17 @@ fn the_examples_with_curl_and_python_exclude_each_other() {
 }
 
 #[test]
+fn curl_takes_the_lock_even_without_its_body() {
+    let sidecar = start_sidecar();
+    let block = code_block("README.md", "$ curl");
+    let (request, _) = block.trim_start_matches("$ ").split_once(" -d ").unwrap();
+
+    let request = request.replace("localhost:4600", &sidecar.address.to_string());
+    start(&sidecar, "sh", &["-c", &request]).assert_exit(0);
+    assert_key_is_held(&sidecar);
+}
+
+#[test]
 fn the_response_is_as_documented_and_the_job_uses_its_policy() {
     let sidecar = start_sidecar();
     let [grant, documented] = run_curl(&sidecar);
