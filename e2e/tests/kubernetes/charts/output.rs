@@ -213,7 +213,7 @@ fn every_pod_of_the_chart_gets_the_resources_of_the_operator() {
     assert_eq!(rendered.matches("cpu: 321m").count(), pods);
 }
 
-/// cert-manager warns of a self-signed certificate without a subject. Other issuers may restrict it.
+/// cert-manager warns of a self-signed certificate without a subject. A CA may restrict it.
 #[test]
 fn only_the_charts_own_issuer_gets_a_common_name() {
     let common_name = |value: &str| {

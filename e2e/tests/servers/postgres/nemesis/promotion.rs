@@ -58,7 +58,7 @@ struct PromotionPlan {
     /// The policy's `lease.ttl` and `lease.maxTtl`.
     ttl: Duration,
     pause: RecoveryPause,
-    /// For how long the replication stalls before the shut-off. On a lossless schema, so do commits.
+    /// How long the replication stalls before the shut-off. On a lossless schema, so do commits.
     lag: Duration,
     /// How far the standby's clock is ahead.
     clock_offset_secs: i64,
