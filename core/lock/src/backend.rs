@@ -9,8 +9,8 @@
 //! * **Calls are idempotent per [`HoldId`].** Repeating a call with the same id has the same
 //!   outcome, so a retry can recover a lost response. Acquiring a hold that the attempt already has
 //!   extends it to `ttl` from now, and returns its original token. The exception is a server that
-//!   may have lost a later grant: it refuses during its recovery pause, and then issues a new token.
-//!   For a shared hold, it may also issue one in case of doubt.
+//!   may have lost a later grant: it refuses during its recovery pause, and may then issue a new
+//!   token. For a shared hold, it may also issue one in case of doubt.
 //! * **A call for an exclusive hold names its grant.** A server that has lost a hold can grant the
 //!   same id again, for example to a queue entry that a replica still has. So a renewal, a release
 //!   or a change of a mark takes effect only if its token matches too. Shared holds and the nodes
