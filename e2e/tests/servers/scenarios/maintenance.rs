@@ -10,9 +10,11 @@ use pawl_e2e::{
     history::{
         HistoryEntry, HistoryEvent,
         checker::{GuaranteeLevel, Violation, find_violations},
-        to_json_lines,
     },
-    nemesis::steady::{CONTENDED_KEY, FREE_KEY_PREFIX, LEADER_KEY, SteadyWorkload},
+    nemesis::{
+        steady::{CONTENDED_KEY, FREE_KEY_PREFIX, LEADER_KEY, SteadyWorkload},
+        write_history,
+    },
     sidecar::{POLICY_NAME, SidecarProcess},
     stalls::StallMeter,
 };
@@ -108,9 +110,7 @@ impl Maintenance {
         let history = self.workload.finish();
 
         let name = action.replace(|it: char| !it.is_alphanumeric(), "-");
-        let path = history_directory().join(format!("{name}.jsonl"));
-        fs::create_dir_all(history_directory()).unwrap();
-        fs::write(path, to_json_lines(&history)).unwrap();
+        write_history(&history_directory(), &name, &history);
 
         let report = MaintenanceReport::new(&history, self.began, self.stalls.total());
         println!(
@@ -126,8 +126,7 @@ impl Maintenance {
 
 impl MaintenanceReport {
     fn new(history: &[HistoryEntry], began: u64, stalled: Duration) -> Self {
-        let mut violations = find_violations(history, GuaranteeLevel::Exclusion);
-        violations.retain(|it| !matches!(it, Violation::UnjustifiedLoss { .. }));
+        let violations = violations_except_losses(history);
 
         let lost_leases = history.iter().filter_map(|entry| match &entry.event {
             HistoryEvent::Lost { reason } => Some(reason.clone()),
@@ -166,6 +165,13 @@ impl MaintenanceReport {
         let gap = self.free_key_gap.max(self.contended_key_gap);
         assert!(gap <= limit + self.stalled, "{self:#?}");
     }
+}
+
+/// Runs the checker on a history whose faults may cost any lease.
+pub(crate) fn violations_except_losses(history: &[HistoryEntry]) -> Vec<Violation> {
+    let mut violations = find_violations(history, GuaranteeLevel::Exclusion);
+    violations.retain(|it| !matches!(it, Violation::UnjustifiedLoss { .. }));
+    violations
 }
 
 /// Writes the file atomically, as the kubelet does.

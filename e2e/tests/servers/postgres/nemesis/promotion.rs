@@ -7,11 +7,7 @@ use std::time::Duration;
 use pawl_backends::postgres::{SchemaName, schema_sql};
 use pawl_e2e::{
     harness::wait_for,
-    history::{
-        HistoryEntry, HistoryEvent,
-        checker::{GuaranteeLevel, Violation, find_violations},
-        count_events,
-    },
+    history::{HistoryEvent, checker::Violation, count_events},
     nemesis::{
         steady::{LEADER_KEY, SteadyWorkload},
         write_history,
@@ -30,7 +26,10 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::{
     postgres::fixture::{MODES, declare_lossless, spec},
-    scenarios::{maintenance::grants, nemesis::history_directory},
+    scenarios::{
+        maintenance::{grants, violations_except_losses},
+        nemesis::history_directory,
+    },
 };
 
 /// This many consecutive seeds cover each kind of round.
@@ -205,13 +204,6 @@ async fn wait_for_grants(workload: &SteadyWorkload, keys: &[&str], after: u64) {
         .await;
 }
 
-/// Runs the checker. These faults may cost any lease.
-fn violations(history: &[HistoryEntry]) -> Vec<Violation> {
-    let mut violations = find_violations(history, GuaranteeLevel::Exclusion);
-    violations.retain(|it| !matches!(it, Violation::UnjustifiedLoss { .. }));
-    violations
-}
-
 /// Runs one round on new servers, and panics if it breaks a guarantee.
 pub(super) async fn run_round(seed: u64) {
     let mut rng = StdRng::seed_from_u64(seed);
@@ -250,7 +242,7 @@ pub(super) async fn run_round(seed: u64) {
         stats.granted, stats.lost
     );
 
-    assert_eq!(violations(&history), [], "seed {seed}");
+    assert_eq!(violations_except_losses(&history), [], "seed {seed}");
 }
 
 /// The control: the standby misses the grant of a leader, whose sidecar is then frozen. Its caller
@@ -281,7 +273,7 @@ async fn a_pause_that_is_ended_at_once_gives_two_holders() {
         wait_for_grants(&workload, &[LEADER_KEY], first_grant.at).await;
         leader.signal(Signal::CONT);
 
-        let violations = violations(&workload.finish());
+        let violations = violations_except_losses(&workload.finish());
         let has_overlap = violations
             .iter()
             .any(|it| matches!(it, Violation::OverlappingLeases { key, .. } if key == LEADER_KEY));
