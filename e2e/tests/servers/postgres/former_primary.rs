@@ -5,7 +5,11 @@ use std::time::Duration;
 
 use pawl_backends::postgres::PostgresMode;
 use pawl_e2e::{
-    server::postgres::{PostgresOptions, PostgresServer, multi_host_url},
+    server::{
+        pgbouncer::PgBouncer,
+        postgres::{PostgresOptions, PostgresServer, multi_host_url},
+        proxy::TcpProxy,
+    },
     sidecar::{
         SidecarProcess,
         requests::{acquire, call},
@@ -14,29 +18,53 @@ use pawl_e2e::{
 use serde_json::json;
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::fixture::{MODES, spec, wait_for_holds};
+use super::fixture::{movable_host::MovableHost, spec, wait_for_holds};
 
-const TTL: Duration = Duration::from_secs(6);
+const TTL: Duration = Duration::from_secs(10);
 /// Each key is named after the mode in which it is held.
 const KEYS: [&str; 2] = ["exclusive", "shared"];
 const WAIT: &str = r#"{"wait":"20s"}"#;
+
+/// How a holder gets to the new primary.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+enum Failover {
+    /// Its URL lists both servers.
+    HostList,
+    /// Its URL has one name, or that of a TCP proxy, which is moved.
+    OneName,
+    /// That name is moved from one server's pooler to the other's.
+    TwoPoolers,
+    /// That name is moved to another cluster, to which a dump was restored.
+    RestoredDump,
+}
+
+const CASES: [(Failover, PostgresMode); 4] = [
+    (Failover::HostList, PostgresMode::Advisory),
+    (Failover::OneName, PostgresMode::Row),
+    (Failover::TwoPoolers, PostgresMode::Row),
+    (Failover::RestoredDump, PostgresMode::Advisory),
+];
 
 /// Two primaries, with one sidecar at each.
 struct SplitCluster {
     former: PostgresServer,
     _primary: PostgresServer,
+    _poolers: Option<[PgBouncer; 2]>,
+    _host: MovableHost,
+    _link: TcpProxy,
     /// Acquired the [`KEYS`] at the former primary, and renews them at the new one.
     moved: SidecarProcess,
     /// Cannot reach the new primary.
     stranded: SidecarProcess,
     /// The path and the token of the lease of each key.
     leases: Vec<(String, u64)>,
-    /// When the promotion was requested.
+    /// When the promotion or the dump was requested.
     promoted_at: Instant,
 }
 
 impl SplitCluster {
-    async fn start(mode: PostgresMode, lock_delay: &str) -> Self {
+    async fn start(failover: Failover, mode: PostgresMode, lock_delay: &str) -> Self {
+        eprintln!("{failover:?}, {mode:?}");
         let start_sidecar = async |url: String| {
             let ttl = format!("{}s", TTL.as_secs());
             let mut spec = spec(&url, mode);
@@ -45,25 +73,59 @@ impl SplitCluster {
         };
 
         let former = PostgresServer::start(PostgresOptions::default());
-        let primary = former.start_streaming_standby();
-        let moved = start_sidecar(multi_host_url([former.port(), primary.port()])).await;
-        let stranded = start_sidecar(former.url()).await;
+        let primary = if failover == Failover::RestoredDump {
+            PostgresServer::start(PostgresOptions {
+                is_new_cluster: true,
+                ..PostgresOptions::default()
+            })
+        } else {
+            former.start_streaming_standby()
+        };
+
+        let poolers = (failover == Failover::TwoPoolers)
+            .then(|| [&former, &primary].map(|server| PgBouncer::start(server, "transaction", 4)));
+        let [former_port, primary_port] = match &poolers {
+            Some(poolers) => poolers.each_ref().map(PgBouncer::port),
+            None => [former.port(), primary.port()],
+        };
+
+        let host = MovableHost::start(former_port).await;
+        let link = TcpProxy::start(host.port).await;
+        let mut ports = vec![link.port()];
+        if failover == Failover::HostList {
+            ports.push(primary_port);
+        }
+        let moved = start_sidecar(multi_host_url(ports)).await;
+        let stranded = start_sidecar(multi_host_url([former_port])).await;
 
         let mut leases = Vec::new();
         for key in KEYS {
             let body = json!({"mode": key, "wait": "20s"});
             leases.push(acquire(&moved, key, &body.to_string()).await);
         }
-        wait_for_holds(&primary, KEYS.len()).await;
 
-        let promoted_at = Instant::now();
-        primary.promote();
+        let promoted_at;
+        if failover == Failover::RestoredDump {
+            promoted_at = Instant::now();
+            copy_database(&former, &primary);
+        } else {
+            wait_for_holds(&primary, KEYS.len()).await;
+            promoted_at = Instant::now();
+            primary.promote();
+        }
+
+        if failover != Failover::HostList {
+            host.move_to(primary_port);
+        }
         // The holder now moves at once, and not only at its next health check.
-        former.terminate_sessions();
+        link.close_connections();
 
         Self {
             former,
             _primary: primary,
+            _poolers: poolers,
+            _host: host,
+            _link: link,
             moved,
             stranded,
             leases,
@@ -79,29 +141,39 @@ impl SplitCluster {
     }
 }
 
-#[tokio::test]
-async fn without_a_lock_delay_only_the_tokens_order_two_holders() {
-    let cluster = SplitCluster::start(PostgresMode::Advisory, "0s").await;
-
-    for (key, (_, first_token)) in KEYS.iter().zip(&cluster.leases) {
-        let (_, second_token) = acquire(&cluster.stranded, key, WAIT).await;
-        assert!(second_token > *first_token, "{key}");
-    }
-
-    sleep(TTL).await;
-    cluster.assert_leases_are_held().await;
+fn copy_database(from: &PostgresServer, to: &PostgresServer) {
+    let dump = tempfile::NamedTempFile::new().unwrap();
+    let path = dump.path().to_str().unwrap();
+    from.run_client("pg_dump", "postgres", &["--no-sync", "-Fc", "-f", path]);
+    to.run_client("pg_restore", "postgres", &["--single-transaction", path]);
 }
 
-#[tokio::test]
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "waits for two ttls in each case"]
+async fn without_a_lock_delay_only_the_tokens_order_two_holders() {
+    for (failover, mode) in CASES {
+        let cluster = SplitCluster::start(failover, mode, "0s").await;
+
+        for (key, (_, first_token)) in KEYS.iter().zip(&cluster.leases) {
+            let (_, second_token) = acquire(&cluster.stranded, key, WAIT).await;
+            assert!(second_token > *first_token, "{key}");
+        }
+
+        sleep(TTL).await;
+        cluster.assert_leases_are_held().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "waits for a whole recovery pause"]
 async fn a_lock_delay_covers_45_seconds() {
-    for mode in MODES {
-        assert_lock_delay_covers_45_seconds(mode).await;
+    for (failover, mode) in CASES {
+        assert_lock_delay_covers_45_seconds(failover, mode).await;
     }
 }
 
-async fn assert_lock_delay_covers_45_seconds(mode: PostgresMode) {
-    let cluster = SplitCluster::start(mode, "45s").await;
+async fn assert_lock_delay_covers_45_seconds(failover: Failover, mode: PostgresMode) {
+    let cluster = SplitCluster::start(failover, mode, "45s").await;
     let (unreplicated, first_token) = acquire(&cluster.stranded, "unreplicated", WAIT).await;
 
     // The lock delay protects the leases that have moved.
