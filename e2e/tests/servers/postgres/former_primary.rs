@@ -38,8 +38,9 @@ enum Failover {
     RestoredDump,
 }
 
-const CASES: [(Failover, PostgresMode); 4] = [
+const CASES: [(Failover, PostgresMode); 5] = [
     (Failover::HostList, PostgresMode::Advisory),
+    (Failover::HostList, PostgresMode::Row),
     (Failover::OneName, PostgresMode::Row),
     (Failover::TwoPoolers, PostgresMode::Row),
     (Failover::RestoredDump, PostgresMode::Advisory),
