@@ -60,6 +60,8 @@ pub enum HistoryEvent {
     Granted {
         /// The fencing token of each key.
         tokens: Vec<(String, u64)>,
+        /// The lease's ttl.
+        ttl_ms: u64,
         /// The expiry that the grant reported.
         #[serde(rename = "told")]
         expiry: ReportedExpiry,

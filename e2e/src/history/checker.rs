@@ -207,7 +207,7 @@ fn is_from_lost_hold(
     history.iter().any(|entry| match &entry.event {
         HistoryEvent::Fault { name, began, .. } if DATA_LOSS_FAULTS.contains(&name.as_str()) => {
             let was_in_use = same_hold.clone().any(|it| {
-                it.requested_at <= entry.at && it.granted_at <= entry.at + DELIVERY_TIME_US
+                it.requested_at <= entry.at && it.taken_by <= entry.at + DELIVERY_TIME_US
             });
             was_in_use && (*began..=entry.at + MAX_TTL_US).contains(&lease.granted_at)
         }

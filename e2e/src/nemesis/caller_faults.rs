@@ -60,14 +60,16 @@ impl NemesisHarness {
             .await?;
         let GrantedLease { id, token, .. } =
             GrantedLease::parse(&grant).ok_or("the acquire was refused")?;
+        let grant = serde_json::from_slice(&grant)?;
         let expiry = context
-            .expiry_from_response(sent_at, &serde_json::from_slice(&grant)?)
+            .expiry_from_response(sent_at, &grant)
             .ok_or("the grant has no expiry")?;
         context.record(
             sidecar,
             lease,
             HistoryEvent::Granted {
                 tokens: vec![(key, token)],
+                ttl_ms: grant["ttlMs"].as_u64().ok_or("the grant has no ttl")?,
                 expiry,
             },
         );

@@ -307,16 +307,17 @@ impl Worker {
             .as_str()
             .ok_or("the grant has no id")?
             .to_owned();
+        let ttl_ms = grant["ttlMs"].as_u64().ok_or("the grant has no ttl")?;
 
         let event = HistoryEvent::Granted {
             tokens: tokens.clone(),
+            ttl_ms,
             expiry,
         };
         self.record(lease, event);
 
         // The margin below one half allows for the time that the sidecar needs to write the grant.
-        if let (Some(ttl_ms), Some(expires_in_ms)) =
-            (grant["ttlMs"].as_u64(), grant["expiresInMs"].as_u64())
+        if let Some(expires_in_ms) = grant["expiresInMs"].as_u64()
             && operation.expects_fresh_grant()
             && expires_in_ms < ttl_ms * 2 / 5
         {

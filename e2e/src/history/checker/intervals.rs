@@ -16,6 +16,9 @@ pub(super) struct LeaseInterval<'a> {
     pub(super) is_shared: bool,
     /// When the acquire was sent.
     pub(super) requested_at: u64,
+    /// A time by which the sidecar had the key. It precedes `granted_at` if the acquire went on to
+    /// wait for another key.
+    pub(super) taken_by: u64,
     /// When the worker received the grant.
     pub(super) granted_at: u64,
     /// When the worker stopped relying on the key.
@@ -73,7 +76,11 @@ pub(super) fn lease_intervals(history: &[HistoryEntry]) -> Vec<LeaseInterval<'_>
             } => {
                 acquires.insert(*lease, (*at, *is_shared, *is_auto_renewed));
             }
-            HistoryEvent::Granted { tokens, expiry } => {
+            HistoryEvent::Granted {
+                tokens,
+                ttl_ms,
+                expiry,
+            } => {
                 let acquire = acquires.get(lease).copied();
                 let (requested_at, is_shared, is_auto_renewed) =
                     acquire.unwrap_or((*at, false, false));
@@ -83,6 +90,7 @@ pub(super) fn lease_intervals(history: &[HistoryEntry]) -> Vec<LeaseInterval<'_>
                     key,
                     is_shared,
                     requested_at,
+                    taken_by: *at,
                     granted_at: *at,
                     ended_at: effective_expiry(*expiry),
                     reported_expiry: effective_expiry(*expiry),
@@ -90,6 +98,13 @@ pub(super) fn lease_intervals(history: &[HistoryEntry]) -> Vec<LeaseInterval<'_>
                     token: *token,
                 }));
                 open.insert(*lease, start..intervals.len());
+
+                // The keys are taken in order, and the expiry is a ttl after the oldest request
+                // that the servers confirmed.
+                if tokens.len() > 1 {
+                    let confirmed_at = expiry.valid_until.saturating_sub(ttl_ms * 1000);
+                    intervals[start].taken_by = confirmed_at.min(*at);
+                }
             }
             HistoryEvent::ExpiryReported(expiry) => {
                 for index in open.get(lease).cloned().into_iter().flatten() {

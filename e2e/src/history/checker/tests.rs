@@ -6,6 +6,7 @@ use super::*;
 use crate::history::NO_LEASE;
 
 const MICROS_PER_MS: u64 = 1000;
+const TTL_MS: u64 = 4000;
 
 fn entry(at: u64, lease: u32, event: HistoryEvent) -> HistoryEntry {
     HistoryEntry {
@@ -41,6 +42,7 @@ fn granted(at: u64, lease: u32, token: u64, until: u64) -> HistoryEntry {
     let tokens = vec![("k".to_owned(), token)];
     let event = HistoryEvent::Granted {
         tokens,
+        ttl_ms: TTL_MS,
         expiry: expiry_at(until),
     };
     entry(at, lease, event)
@@ -236,7 +238,12 @@ fn decreasing_or_mismatched_expiries_are_rejected() {
         valid_until: 100 * MICROS_PER_MS,
     };
     let tokens = vec![("k".to_owned(), 5)];
-    let mismatched = [entry(1, 1, HistoryEvent::Granted { tokens, expiry })];
+    let grant = HistoryEvent::Granted {
+        tokens,
+        ttl_ms: TTL_MS,
+        expiry,
+    };
+    let mismatched = [entry(1, 1, grant)];
     let excess = 400 * MICROS_PER_MS;
     assert_violation(&mismatched, Violation::ExpiryMismatch { lease: 1, excess });
 }
@@ -407,6 +414,39 @@ fn a_hold_that_was_only_awaited_during_a_loss_of_data_may_not_have_a_lower_token
         granted(1_101, 3, 8 * 1024 + 1, 9_000),
     ];
     assert_eq!(find_violations(&history, GuaranteeLevel::Tokens).len(), 1);
+}
+
+/// The times are those of a round on Redlock, in which a caller took its first key just before the
+/// flush, and then waited a second for the other.
+#[test]
+fn the_first_of_several_keys_may_be_lost_before_the_grant_arrives() {
+    let has_decrease = |keys: &[&str], ttl_ms, until| {
+        let tokens = keys.iter().map(|&key| (key.to_owned(), 8 * 1024));
+        let late_grant = HistoryEvent::Granted {
+            tokens: tokens.collect(),
+            ttl_ms,
+            expiry: expiry_at(until),
+        };
+        let history = [
+            acquire(1_308, 1),
+            flush_at(4_001),
+            granted(4_133, 2, 9 * 1024, 8_000),
+            acquire(4_737, 3),
+            entry(5_036, 1, late_grant),
+            granted(5_302, 3, 8 * 1024 + 1, until),
+        ];
+        !find_violations(&history, GuaranteeLevel::Tokens).is_empty()
+    };
+
+    assert!(!has_decrease(&["k", "z"], 4_000, 7_949));
+
+    // The expiry shows that the servers confirmed the hold after the flush.
+    assert!(has_decrease(&["k", "z"], 4_000, 8_500));
+    assert!(has_decrease(&["k", "z"], 2_000, 6_500));
+
+    // Nothing delays the grant once its last key is taken.
+    assert!(has_decrease(&["a", "k"], 4_000, 7_949));
+    assert!(has_decrease(&["k"], 4_000, 7_949));
 }
 
 #[test]
