@@ -10,7 +10,7 @@ spec:
   initContainers:
     - name: locks
       image: ghcr.io/pawl-dev/pawl-sidecar:0.1.0
-      imagePullPolicy: Never  # The image is not published yet.
+      imagePullPolicy: Never  # Remove this line if the image is in your own registry.
       restartPolicy: Always
       env:
         - { name: PAWL_POLICIES, value: /etc/pawl/policies }
