@@ -107,7 +107,8 @@ fn the_query_counts_grants_and_refusals() {
 
     let query = code_block("README.md", "sum by");
     let parts: Vec<_> = query.split(['(', ')']).collect();
-    let (label, metric) = (parts[1], parts[3]);
+    let label = parts[1];
+    let metric = parts[3];
 
     let response = RawConnection::connect(sidecar.admin).call("GET", "/metrics", "");
     for result in ["granted", "held"] {
