@@ -12,7 +12,7 @@ rules:
     resources: [leases]
     verbs: [get, list, watch, create, update, patch, delete]
   # This rule only marks the role's subjects. RBAC cannot match a name prefix, so an admission
-  # policy restricts the writes of subjects with the `lock` verb to Leases named `pawl.*`.
+  # policy, if enabled, lets subjects with the `lock` verb write only Leases named `pawl.*`.
   - apiGroups: [pawl.dev]
     resources: [locks]
     verbs: [lock]

@@ -6,12 +6,13 @@
   resources: [lockpolicies/status]
   verbs: [patch]
 # The operator delivers policies to sidecars in ConfigMaps. The {{ include "pawl.operator" . }}-configmaps
-# admission policy refuses writes to any other ConfigMap.
+# admission policy, if enabled, refuses writes to any other ConfigMap.
 - apiGroups: [""]
   resources: [configmaps]
   verbs: [get, list, watch, create, update, delete]
 # The operator annotates pods so that the kubelet refreshes their policies, and labels leaders.
-# The {{ include "pawl.operator" . }}-pods admission policy allows only Pawl's own annotations and label.
+# The {{ include "pawl.operator" . }}-pods admission policy, if enabled, allows only Pawl's own
+# annotations and label.
 - apiGroups: [""]
   resources: [pods]
   verbs: [get, list, watch, patch]
