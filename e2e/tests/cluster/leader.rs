@@ -96,14 +96,14 @@ fn add_shell(pod: &mut Value) {
     }
 }
 
-/// Starts a pod that logs the status code of each request. A slow request does not delay the next
-/// one. It fails after a second, before TCP would send its first packet again.
+/// Starts a pod that logs each request's status code and error. A slow request does not delay the
+/// next one. It fails after a second, before TCP would send its first packet again.
 fn start_client(kube: &KubeCluster) {
     kube.apply(NAMESPACE, &pod_without_injection("client", "jobs"));
     kube.wait_for_pod(NAMESPACE, "client");
 
     let script = r"while :; do
-curl -s -m 1 -o /dev/null -w '%{http_code}\n' http://$WORKER_SERVICE_HOST/livez &
+curl -s -m 1 -o /dev/null -w '%{http_code} %{errormsg}\n' http://$WORKER_SERVICE_HOST/livez &
 sleep 0.1; done >/proc/1/fd/1 2>&1 </dev/null &";
     kube.exec(NAMESPACE, "client", script).unwrap();
     wait_until_settled(kube);
@@ -132,10 +132,11 @@ fn measure(kube: &KubeCluster, event: &str, max_failed: usize, disturb: impl FnO
     wait_until_settled(kube);
 
     let outcomes = outcomes(kube).split_off(sent_before);
-    let failed = outcomes.iter().filter(|is_ok| !**is_ok).count();
+    let errors: Vec<_> = outcomes.iter().filter_map(|it| it.as_ref().err()).collect();
+    let failed = errors.len();
     println!("| {event} | {failed} | of {} requests", outcomes.len());
     check_one_label_since(kube, &leaders_before);
-    assert!(failed <= max_failed, "{event}: {failed} requests failed");
+    assert!(failed <= max_failed, "{event}: {errors:#?}");
 }
 
 /// Watches all changes since `list` was read, and checks that two pods never had the label.
@@ -170,7 +171,8 @@ fn wait_until_settled(kube: &KubeCluster) {
     let sent_before = outcomes(kube).len();
     kube.wait_until("requests succeed", TIMEOUT_SECS, || {
         let outcomes = outcomes(kube).split_off(sent_before);
-        outcomes.ends_with(&[true; 3 * RATE]).then_some(())
+        let successes = outcomes.iter().rev().take_while(|it| it.is_ok());
+        (successes.count() >= 3 * RATE).then_some(())
     });
 }
 
@@ -188,10 +190,14 @@ fn restart(kube: &KubeCluster, namespace: &str, deployment: &str) {
     }
 }
 
-/// Returns whether each of the client's requests has succeeded.
-fn outcomes(kube: &KubeCluster) -> Vec<bool> {
+/// Returns the outcome of each of the client's requests. An error is its line in the log.
+fn outcomes(kube: &KubeCluster) -> Vec<Result<(), String>> {
     let log = kube.log(NAMESPACE, "client");
-    log.lines().map(|code| code == "200").collect()
+    let parse = |line: &str| match line.trim_end() {
+        "200" => Ok(()),
+        error => Err(error.to_owned()),
+    };
+    log.lines().map(parse).collect()
 }
 
 fn list_leaders(kube: &KubeCluster) -> Value {
