@@ -98,12 +98,17 @@ fn add_shell(pod: &mut Value) {
 
 /// Starts a pod that logs each request's status code and error. A slow request does not delay the
 /// next one. It fails after a second, before TCP would send its first packet again.
+///
+/// No source port is used twice. For two minutes after an unanswered SYN, conntrack sends new
+/// connections from that port to the same pod, so a hand-over would fail requests of later events.
 fn start_client(kube: &KubeCluster) {
     kube.apply(NAMESPACE, &pod_without_injection("client", "jobs"));
     kube.wait_for_pod(NAMESPACE, "client");
 
-    let script = r"while :; do
-curl -s -m 1 -o /dev/null -w '%{http_code} %{errormsg}\n' http://$WORKER_SERVICE_HOST/livez &
+    let script = r"port=10000; while :; do
+port=$((port + 1))
+curl -s -m 1 --local-port $port -o /dev/null -w '%{http_code} %{errormsg}\n' \
+  http://$WORKER_SERVICE_HOST/livez &
 sleep 0.1; done >/proc/1/fd/1 2>&1 </dev/null &";
     kube.exec(NAMESPACE, "client", script).unwrap();
     wait_until_settled(kube);
