@@ -149,9 +149,9 @@ proptest! {
         (_, retain_ms) in any_delays(),
         supports_handover: bool,
     ) {
-let lock_delay_ms = 0;
-let poll_ms = 400;
-let mut world = World::new(SIDECARS, slot_config(order, lock_delay_ms, retain_ms, poll_ms));
+        let lock_delay_ms = 0;
+        let poll_ms = 400;
+        let mut world = World::new(SIDECARS, slot_config(order, lock_delay_ms, retain_ms, poll_ms));
         world.server.supports_handover = supports_handover;
 
         world.run_plan(plan);

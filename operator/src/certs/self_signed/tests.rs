@@ -49,13 +49,19 @@ async fn with_rotation<F: Future<Output = ()>>(
     run_scenario(|harness| async move {
         let replica = Rc::new(ReplicaState::new());
         let latch = replica.readiness.latch("certificate");
-let publish_concern = replica.readiness.concern("certificate");
-let expiry_concern = replica.readiness.concern("certificate/end");
-let config = harness.config.clone();
-let clock = harness.clock.clone();
+        let publish_concern = replica.readiness.concern("certificate");
+        let expiry_concern = replica.readiness.concern("certificate/end");
+        let rotation = run(
+            harness.config.clone(),
+            harness.clock.clone(),
+            &replica.resolver,
+            latch,
+            &publish_concern,
+            &expiry_concern,
+        );
 
-tokio::select! {
-    () = run(config, clock, &replica.resolver, latch, &publish_concern, &expiry_concern) => panic!("the rotation exited"),
+        tokio::select! {
+            () = rotation => panic!("the rotation exited"),
             () = scenario(harness, Rc::clone(&replica)) => {}
         }
     })
