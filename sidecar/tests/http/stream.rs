@@ -105,7 +105,7 @@ fn a_lease_lives_as_long_as_its_stream() {
 
     let clock = pawl_kit::clock::Clock::system();
     let start = clock.now();
-    drop(connection);
+    connection.disconnect();
     sidecar.eventually("the key is released", |sidecar| !is_held(sidecar, "k"));
     assert!(clock.now().saturating_since(start) < Duration::from_secs(1));
 }

@@ -278,7 +278,7 @@ fn disconnected_waiter_is_removed_within_a_second() {
 
     let clock = pawl_kit::clock::Clock::system();
     let start = clock.now();
-    drop(leaving);
+    leaving.disconnect();
     sidecar.eventually("one waiter is removed", |sidecar| {
         sidecar.waiter_count("p") == 1
     });
@@ -356,7 +356,7 @@ fn grant_that_races_with_a_disconnect_is_released() {
         // Suspend the sidecar, so that it sees the release and the disconnect at the same time.
         sidecar.signal("STOP");
         releaser.send(format_request("DELETE", &path, "", ""));
-        drop(leaving);
+        leaving.disconnect();
         sidecar.signal("CONT");
         assert_eq!(releaser.read_response().status, 204);
 

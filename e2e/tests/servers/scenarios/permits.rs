@@ -100,7 +100,9 @@ async fn cancelled_waiters_leave_nothing(sidecars: &[SidecarProcess; 2], backend
             .await;
     }
 
-    drop(waiters);
+    for waiter in waiters {
+        waiter.disconnect();
+    }
     for grant in &grants {
         release(holder, grant).await;
     }
