@@ -6,6 +6,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use rustix::net::{Shutdown, shutdown};
 
 /// Returns a free port on 127.0.0.1 that this process has not handed out before.
 ///
@@ -23,6 +24,11 @@ pub fn free_port() -> u16 {
     for _ in 0..1000 {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).expect("loopback can be bound");
         let port = listener.local_addr().expect("the listener is bound").port();
+
+        // A process that another test is starting has a copy of the listener until it calls `exec`.
+        // On Linux, a shutdown frees the port despite that copy. Other systems return an error.
+        let _ = shutdown(&listener, Shutdown::Both);
+
         if allocated.insert(port) {
             return port;
         }

@@ -9,7 +9,10 @@ use std::{
     time::Duration,
 };
 
-use pawl_fixtures::sidecar::{send_signal, spawn_line_reader};
+use pawl_fixtures::{
+    demo::free_port,
+    sidecar::{send_signal, spawn_line_reader},
+};
 
 /// How long a test waits for a log line.
 const LOG_TIMEOUT: Duration = Duration::from_secs(30);
@@ -483,9 +486,7 @@ fn probe_waits_for_the_sidecar_and_explains_why_it_is_not_ready() {
     let dir = policy_dir(&[("p.yaml", MEMORY_POLICY)]);
     // The admin address is the wildcard `[::]`, as it is in a pod, so the probe has to choose the
     // loopback address itself.
-    let free_address =
-        std::net::TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr());
-    let admin = format!("[::]:{}", free_address.unwrap().port());
+    let admin = format!("[::]:{}", free_port());
 
     // A probe that starts before the sidecar waits for it.
     let early = spawn_probe(&admin);
