@@ -248,9 +248,14 @@ async fn the_server_shuts_down_with_connections_open() {
     let joined = tokio::time::timeout(SHUTDOWN_GRACE * 10, server.join_next()).await;
     joined.expect("the server stops in time").unwrap().unwrap();
 
-    assert!(
-        TcpStream::connect(address).await.is_err(),
-        "the port is free"
-    );
+    // A process that another test is starting has a copy of the listener until it calls `exec`.
+    let closed = async {
+        while TcpStream::connect(address).await.is_ok() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    tokio::time::timeout(Duration::from_secs(10), closed)
+        .await
+        .expect("the port is free");
     drop(idle);
 }
