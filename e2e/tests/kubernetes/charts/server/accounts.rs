@@ -14,6 +14,7 @@ use kube::{
         PostParams,
     },
 };
+use pawl_e2e::harness::wait_for;
 use pawl_operator::check::check;
 use serde_json::{Value, json};
 
@@ -43,6 +44,7 @@ async fn each_account_has_only_the_permissions_that_it_needs() {
         .delete("00-pawl-inject", &DeleteParams::default())
         .await
         .expect("allowed for the administrator");
+    wait_until_labelled_pods_are_admitted(&harness).await;
 
     the_operator_may_change_only_its_own_metadata_of_pods(&harness).await;
     the_check_may_only_create_pods_in_a_dry_run(&harness).await;
@@ -56,6 +58,21 @@ fn pod(name: &str, labels: &Value) -> Value {
         "metadata": {"name": name, "labels": labels, "annotations": {"pawl.dev/policies": "p", "keep": "me"}},
         "spec": {"containers": [{"name": "app", "image": "app:1"}]},
     })
+}
+
+/// The API server keeps calling a deleted webhook until its own watch reports the deletion.
+async fn wait_until_labelled_pods_are_admitted(harness: &ChartHarness) {
+    let pods: Api<Pod> = Api::namespaced(harness.server.client(), "shop");
+    let labelled = pod("probe", &json!({"pawl.dev/inject": "true"}));
+    let labelled: Pod = serde_json::from_value(labelled).expect("a valid pod");
+    let dry_run = PostParams {
+        dry_run: true,
+        ..PostParams::default()
+    };
+
+    wait_for("a labelled pod to be admitted")
+        .until_ok(async || pods.create(&dry_run, &labelled).await)
+        .await;
 }
 
 /// Applies a merge patch. Returns the error message if the API server rejects it.

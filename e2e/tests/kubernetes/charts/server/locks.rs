@@ -45,10 +45,11 @@ async fn bind_accounts(harness: &ChartHarness) {
         node.to_string(),
         role("Role", "elections", leases),
         role("Role", "my-leader", exempt),
-        bind("pawl-kubernetes-locks", "ClusterRole", "app"),
         bind("pawl-kubernetes-locks", "ClusterRole", "leader"),
         bind("my-leader", "Role", "leader"),
         bind("elections", "Role", "other"),
+        // Bindings take effect in order, and the test waits only for this one, so it comes last.
+        bind("pawl-kubernetes-locks", "ClusterRole", "app"),
     ] {
         harness.server.apply(&document).await;
     }

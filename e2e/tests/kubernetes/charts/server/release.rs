@@ -68,7 +68,8 @@ async fn uninstall_leaves_only_the_kept_definition() {
     let harness = ChartHarness::start().await;
     let client = harness.server.client();
     let mut before = list_all_objects(&client).await;
-    // The API server may allocate the address of its own Service only after this snapshot.
+    // The API server may create its own Service and its address only after this snapshot.
+    before.insert("services default/kubernetes".to_owned());
     before.insert("ipaddresses /10.0.0.1".to_owned());
 
     harness.helm("install", "pawl", &[]);
