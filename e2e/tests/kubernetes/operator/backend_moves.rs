@@ -124,7 +124,7 @@ async fn late_writes_of_a_former_leader_do_not_bring_the_old_server_back() {
         .await;
     // The port in the policy's URL, 1 or 2, identifies the server.
     wait_until("delivered", async || data(CONFIG_MAP).await.contains(":1/")).await;
-    let _second = harness.start_operator("pawl-operator-b");
+    let second = harness.start_operator("pawl-operator-b");
 
     // The proxy withholds two writes of the first leader: an update of the ConfigMap, and then its
     // creation.
@@ -162,6 +162,10 @@ async fn late_writes_of_a_former_leader_do_not_bring_the_old_server_back() {
         assert!(is_conflict, "{request_line}: {result:?}");
     }
     assert!(data(CONFIG_MAP).await.contains(":2/"));
+
+    // Stop the operator. If it saw the ConfigMap's deletion before the policy's, it would create an
+    // empty ConfigMap itself, and the late creation would conflict.
+    second.process.kill();
 
     // Once the ConfigMap is gone, the late creation succeeds, although the second server may still
     // have leases. The operator creates ConfigMaps empty, so this write does not deliver the old
