@@ -70,9 +70,14 @@ fn each_caller_gets_its_own_waiting_time() {
     for _ in 0..2 {
         let mut caller = sidecar.connect();
         let sent_at = clock.now();
-        let is_waiting = caller
-            .send(&wait_request)
-            .is_silent_for(std::time::Duration::from_millis(400));
+        caller.send(&wait_request);
+
+        // `waitedMs` counts from when the sidecar reads the request. It has done so once a later
+        // request on another connection has its response.
+        sidecar.eventually("the caller is queued", |sidecar| {
+            sidecar.waiter_count("p") == 1
+        });
+        let is_waiting = caller.is_silent_for(std::time::Duration::from_millis(400));
         callers.push((sent_at, is_waiting, caller));
     }
 
