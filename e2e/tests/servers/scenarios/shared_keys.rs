@@ -3,7 +3,12 @@
 use std::{ffi::OsString, time::Duration};
 
 use hyper::{Method, body::Bytes};
-use pawl_e2e::{http::GrantedLease, sidecar::SidecarProcess, stalls::StallMeter};
+use pawl_e2e::{
+    harness::wait_for,
+    http::GrantedLease,
+    sidecar::{SidecarProcess, requests::call},
+    stalls::StallMeter,
+};
 use pawl_kit::clock::Clock;
 use pawl_lock::token::LEASES_PER_HOLD;
 use rustix::process::Signal;
@@ -144,7 +149,15 @@ pub(crate) async fn a_stream_without_a_wait_is_a_try_lock(backend: &str) {
     };
     assert!(error.to_string().contains("423"), "{backend}: {error}");
 
+    // A release returns before it reaches the server, and a try-lock waits only about 10 ms for it.
     owner.release(&lease.id).await.unwrap();
+    wait_for("the release to reach the server")
+        .until(async || {
+            let state = call(&other, "GET", &path, "").await.body;
+            state["held"] == false && state["reason"].is_null()
+        })
+        .await;
+
     let stream = other
         .connect()
         .await
