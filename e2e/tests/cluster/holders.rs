@@ -24,10 +24,11 @@ pub(super) fn allow_lease_access(kube: &KubeCluster, namespace: &str) {
     ]);
 }
 
-/// Starts the pods `one` and `two` with the given policies, and waits until they are ready.
-fn start_two_pods(kube: &KubeCluster, namespace: &str, policies: &str) {
+/// Starts the pods `one` and `two` with the given policy, and waits until they are ready.
+fn start_two_pods(kube: &KubeCluster, namespace: &str, policy: &str) {
+    kube.wait_for_policy(namespace, policy);
     for name in ["one", "two"] {
-        kube.apply(namespace, &pod_manifest(name, policies, ""));
+        kube.apply(namespace, &pod_manifest(name, policy, ""));
     }
     for name in ["one", "two"] {
         kube.wait_for_pod(namespace, name);
@@ -405,11 +406,7 @@ pub(super) fn existing_leases_survive_policy_changes(kube: &KubeCluster) {
     kube.apply(namespace, &policy_manifest("second", "{memory: {}}", ""));
     // A pod that starts before a policy is rendered does not have that policy at first.
     for policy in ["first", "second"] {
-        let map = format!("pawl-policy-{policy}");
-        kube.wait_until("the policy is rendered", TIMEOUT_SECS, || {
-            let map = kube.get(&["configmap", "-n", namespace, &map]);
-            map.is_object().then_some(())
-        });
+        kube.wait_for_policy(namespace, policy);
     }
     kube.apply(namespace, &pod_manifest("app", "'first,second'", ""));
     kube.wait_for_pod(namespace, "app");

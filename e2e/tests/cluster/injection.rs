@@ -144,6 +144,7 @@ pub(super) fn a_job_locks_with_its_first_request_and_completes(kube: &KubeCluste
         namespace,
         &policy_manifest("once", "{memory: {}}", "sidecar: {auth: Token}"),
     );
+    kube.wait_for_policy(namespace, "once");
 
     // The second policy only makes the operator mount a Secret, so its Redis server need not exist.
     let secret = json!({

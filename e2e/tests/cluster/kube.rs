@@ -232,6 +232,16 @@ impl KubeCluster {
         self.clock.now()
     }
 
+    /// Waits until the operator has rendered a policy into its ConfigMap, which it creates empty.
+    /// A pod that starts earlier can become ready without the policy.
+    pub(super) fn wait_for_policy(&self, namespace: &str, policy: &str) {
+        let name = format!("pawl-policy-{policy}");
+        self.wait_until(&format!("{policy} is rendered"), TIMEOUT_SECS, || {
+            let map = self.get(&["configmap", "-n", namespace, &name]);
+            map["data"].is_object().then_some(())
+        });
+    }
+
     /// Waits until a pod is ready.
     pub(super) fn wait_for_pod(&self, namespace: &str, pod: &str) {
         self.wait_until(&format!("{pod} is ready"), TIMEOUT_SECS, || {

@@ -357,7 +357,11 @@ fn scrape(kube: &KubeCluster, kind: &str, target: &Value, port: &str, path: &str
     let namespace = target["metadata"]["namespace"].as_str().unwrap();
     let name = target["metadata"]["name"].as_str().unwrap();
     let path = format!("/api/v1/namespaces/{namespace}/{kind}/{name}:{port}/proxy{path}");
-    kube.run(&["get", "--raw", &path])
+
+    // A Service gets its endpoints a moment after its pods have become ready.
+    kube.wait_until(&format!("{path} responds"), TIMEOUT_SECS, || {
+        kube.try_run(&["get", "--raw", &path], "").ok()
+    })
 }
 
 /// Returns the label selector for the alert `name` in [`FAULTS_NAMESPACE`].

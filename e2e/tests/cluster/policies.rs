@@ -162,6 +162,7 @@ pub(super) fn a_change_is_live_within_five_seconds(kube: &KubeCluster) {
         namespace,
         &injection::policy_manifest("edited", "{memory: {}}", "lease: {ttl: 10s}"),
     );
+    kube.wait_for_policy(namespace, "edited");
     kube.apply(namespace, &injection::pod_manifest("app", "edited", ""));
     kube.wait_for_pod(namespace, "app");
 
