@@ -113,7 +113,7 @@ fn empty_variables_count_as_unset() {
 #[test]
 fn a_script_without_an_interpreter_line_runs_with_any_c_library() {
     let (fixture, _sidecar) = CliFixture::with_sidecar();
-    fixture.write("script", "read line; echo $line $1; exit 3\n");
+    fixture.write("source", "read line; echo $line $1; exit 3\n");
 
     // A released `pawl` uses musl, whose `execvp` does not fall back to the shell as glibc's does.
     fixture.write(
@@ -121,8 +121,10 @@ fn a_script_without_an_interpreter_line_runs_with_any_c_library() {
         "#include <unistd.h>
          int execvp(const char *file, char *const argv[]) { return execv(file, argv); }",
     );
+
+    // Execute a copy. A child of another test may still have the original open for writing.
     fixture
-        .shell("chmod +x script && cc -shared -fPIC -o musl.so musl.c")
+        .shell("install source script && cc -shared -fPIC -o musl.so musl.c")
         .assert_exit(0);
 
     let line = "echo input | LD_PRELOAD=$PWD/musl.so pawl run k -- ./script argument";
@@ -211,10 +213,12 @@ fn verbose_says_where_the_locks_are() {
 fn a_private_sidecar_of_a_distant_version_is_refused() {
     let fixture = CliFixture::new("");
     let script = r#"read url; echo '{"version":"99.0.0","url":"unix:none/s"}'; read end"#;
-    fixture.write("pawl-sidecar", &format!("#!/bin/sh\n{script}\n"));
+    fixture.write("source", &format!("#!/bin/sh\n{script}\n"));
 
+    // Execute a copy. A child of another test may still have the original open for writing.
+    fixture.shell("install source pawl-sidecar").assert_exit(0);
     fixture
-        .shell("chmod +x pawl-sidecar; cp $(command -v pawl) .; ./pawl who --backend etcd://a k")
+        .shell("cp $(command -v pawl) .; ./pawl who --backend etcd://a k")
         .assert_exit_with(EXIT_UNAVAILABLE, "is version `99.0.0`");
 }
 
