@@ -230,7 +230,7 @@ impl Engine {
     pub fn lease_requires_token(&self, id: &LeaseId) -> bool {
         let state = self.state();
         let lease = state.leases.get(id);
-        lease.is_ok_and(|lease| lease.backend.settings.borrow().requires_token)
+        lease.is_ok_and(|lease| lease.backend.shared.settings.borrow().requires_token)
     }
 }
 

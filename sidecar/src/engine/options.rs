@@ -107,7 +107,7 @@ impl AcquireOptions {
         &self,
         backend: &PolicyBackend,
     ) -> Result<AcquireDurations, EngineError> {
-        let settings = backend.settings.borrow();
+        let settings = backend.shared.settings.borrow();
         let ttl = self
             .ttl
             .map_or(Ok(settings.ttl), |ttl| check_ttl(ttl, backend))?;
@@ -187,7 +187,7 @@ impl From<Vec<Key>> for AcquireKeys {
 /// Validates a requested ttl against the policy's maximum and the backend's minimum. If the
 /// policy's default ttl is below the backend's minimum, the default is the lower bound instead.
 pub(super) fn check_ttl(ttl: Duration, backend: &PolicyBackend) -> Result<Ttl, EngineError> {
-    let settings = backend.settings.borrow();
+    let settings = backend.shared.settings.borrow();
     let backend_min = backend.opened.profile.min_ttl.max(Ttl::MIN);
     let min_ttl = backend_min.min(settings.ttl).as_duration();
 
@@ -215,7 +215,7 @@ pub(super) fn check_max_hold(
     max_hold: Duration,
     backend: &PolicyBackend,
 ) -> Result<Duration, EngineError> {
-    let limit = ("lease.maxHold", backend.settings.borrow().max_hold);
+    let limit = ("lease.maxHold", backend.shared.settings.borrow().max_hold);
     check_policy_range("maxHold", max_hold, Ttl::MIN.as_duration(), limit)
 }
 

@@ -120,7 +120,7 @@ impl EngineState {
     /// Returns the error for an acquire on a draining backend. It tells the caller whether the
     /// whole sidecar or only the policy is draining.
     pub(crate) fn draining_error(&self, backend: &PolicyBackend) -> EngineError {
-        match self.policies.get(&backend.settings.borrow().name) {
+        match self.policies.get(&backend.shared.settings.borrow().name) {
             Some(policy) if !self.is_draining() => policy.draining_error(),
             _ => EngineError::Draining,
         }

@@ -255,7 +255,7 @@ impl StatusReporter {
         let backend = state.phase.backend();
 
         let gauge = |select: fn(&crate::metrics::PolicyMetrics) -> &IntGauge| {
-            LiveGauge(backend.map(|backend| select(&backend.metrics).clone()))
+            LiveGauge(backend.map(|backend| select(&backend.shared.metrics).clone()))
         };
 
         let file_error = self
@@ -293,7 +293,9 @@ impl StatusReporter {
             earlier_backends: backend.map_or(0, |it| it.predecessors.borrow().len()),
             held: gauge(|metrics| &metrics.held),
             waiters: gauge(|metrics| &metrics.waiters),
-            losses: LiveLosses(backend.map_or_else(Vec::new, |it| it.metrics.losses.to_vec())),
+            losses: LiveLosses(
+                backend.map_or_else(Vec::new, |it| it.shared.metrics.losses.to_vec()),
+            ),
         }
     }
 }

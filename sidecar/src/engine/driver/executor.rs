@@ -186,10 +186,14 @@ impl EngineState {
         let elapsed = now.saturating_since(call.started_at);
         let operation = call.kind.operation();
         backend
+            .shared
             .metrics
             .record_backend_call(operation, elapsed, error);
         if call.kind == CallKind::Renew {
-            backend.metrics.record_renewal(result.unwrap_or("error"));
+            backend
+                .shared
+                .metrics
+                .record_renewal(result.unwrap_or("error"));
         }
         if debug_log::is_enabled() {
             let key = self.slots.get(call.slot).map(|entry| &entry.key);

@@ -67,7 +67,7 @@ impl ActiveLease {
 
         Some(LeaseInfo {
             lease_id,
-            policy: self.backend.settings.borrow().name.clone(),
+            policy: self.backend.shared.settings.borrow().name.clone(),
             grants: self.keys.grants(),
             permit: match self.role {
                 LeaseRole::Permit(number) => Some(number),

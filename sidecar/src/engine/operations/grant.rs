@@ -142,7 +142,7 @@ impl EngineState {
         };
 
         if !lease.role.is_step() {
-            lease.backend.metrics.record_grant(waited);
+            lease.backend.shared.metrics.record_grant(waited);
         }
         self.leases.insert(id, lease);
         Ok(granted)

@@ -217,7 +217,7 @@ impl LeaseTable {
         }
 
         let held_for = now.saturating_since(lease.granted_instant);
-        lease.backend.metrics.record_lease_end(held_for);
+        lease.backend.shared.metrics.record_lease_end(held_for);
 
         Ok(lease)
     }

@@ -30,7 +30,7 @@ impl LossLog {
     /// Counts and logs the loss of a lease. A lease of several keys is described by its first one.
     pub(crate) fn record(&mut self, now: Instant, lease: &ActiveLease, reason: LossReason) {
         let backend = &lease.backend;
-        backend.metrics.record_loss(reason);
+        backend.shared.metrics.record_loss(reason);
         if !self.admit_line(now) {
             return;
         }

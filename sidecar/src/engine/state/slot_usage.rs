@@ -51,9 +51,9 @@ impl SlotUsage {
         self.activate_if_unused();
         self.waiters.set(self.waiters() + 1);
 
-        let backend = &self.backend;
-        backend.waiter_count.set(backend.waiter_count.get() + 1);
-        backend.metrics.waiters.inc();
+        let shared = &self.backend.shared;
+        shared.waiter_count.set(shared.waiter_count.get() + 1);
+        shared.metrics.waiters.inc();
 
         WaiterGuard(Rc::clone(self))
     }
@@ -61,7 +61,7 @@ impl SlotUsage {
     pub(crate) fn add_lease(self: &Rc<Self>) -> LeaseGuard {
         self.activate_if_unused();
         self.leases.set(self.leases() + 1);
-        self.backend.metrics.held.inc();
+        self.backend.shared.metrics.held.inc();
         LeaseGuard(Rc::clone(self))
     }
 
@@ -69,7 +69,7 @@ impl SlotUsage {
     /// added.
     fn activate_if_unused(&self) {
         if self.has_no_users() {
-            let active = &self.backend.active_slots;
+            let active = &self.backend.shared.active_slots;
             active.set(active.get() + 1);
         }
     }
@@ -78,7 +78,7 @@ impl SlotUsage {
     /// removed.
     fn deactivate_if_unused(&self) {
         if self.has_no_users() {
-            let active = &self.backend.active_slots;
+            let active = &self.backend.shared.active_slots;
             active.set(active.get() - 1);
         }
     }
@@ -89,9 +89,9 @@ impl Drop for WaiterGuard {
         let usage = &self.0;
         usage.waiters.set(usage.waiters() - 1);
 
-        let backend = &usage.backend;
-        backend.waiter_count.set(backend.waiter_count.get() - 1);
-        backend.metrics.waiters.dec();
+        let shared = &usage.backend.shared;
+        shared.waiter_count.set(shared.waiter_count.get() - 1);
+        shared.metrics.waiters.dec();
 
         usage.deactivate_if_unused();
     }
@@ -101,7 +101,7 @@ impl Drop for LeaseGuard {
     fn drop(&mut self) {
         let usage = &self.0;
         usage.leases.set(usage.leases() - 1);
-        usage.backend.metrics.held.dec();
+        usage.backend.shared.metrics.held.dec();
         usage.deactivate_if_unused();
     }
 }
