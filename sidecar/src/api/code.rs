@@ -65,7 +65,7 @@ codes! {
     AmbiguousPolicy = NOT_FOUND "ambiguous_policy" "A policy name is required unless the sidecar has exactly one policy",
     /// The lease does not exist, or it ended too long ago to be remembered.
     UnknownLease = NOT_FOUND "unknown_lease" "The lease was not found: rely on it until the last expiry that you received, then acquire again",
-    /// A lease was to be broken, but none of this sidecar holds the key.
+    /// The request is to break a lease, but this sidecar has no lease on the key.
     NoLease = NOT_FOUND "no_lease" "This sidecar has no lease on the key",
     /// The path exists, but does not allow this method.
     MethodNotAllowed = METHOD_NOT_ALLOWED "method_not_allowed" "The method is not allowed for this path",
