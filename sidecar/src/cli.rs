@@ -52,9 +52,10 @@ Examples:
     pawl-sidecar --check policies --check-backends --secrets secrets
 
 Signals:
-  SIGTERM or SIGINT starts a drain: acquires fail with 503, leases end after --drain-timeout (see --on-term),
-  and the exit code is 0. A second signal terminates the process immediately.
-  SIGHUP reloads the policies, for file systems without change notifications. SIGUSR1 and SIGUSR2 are ignored.
+  SIGTERM or SIGINT starts a drain: acquires fail with 503, leases end after --drain-timeout (see
+  --on-term), and the exit code is 0. A second signal terminates the process immediately.
+  SIGHUP reloads the policies, for file systems without change notifications.
+  SIGUSR1 and SIGUSR2 are ignored.
 
 Exit codes:
   0   drained, or --check found no problems
