@@ -29,6 +29,8 @@ pub(super) fn a_lease_is_lost_in_time_while_the_api_server_is_gone(kube: &KubeCl
         &policy_manifest("leases", "{kubernetes: {}}", limits),
     );
     kube.apply(namespace, &policy_manifest("local", "{memory: {}}", ""));
+    kube.wait_for_policy(namespace, "leases");
+    kube.wait_for_policy(namespace, "local");
     kube.apply(namespace, &pod_manifest("app", "'leases,local'", ""));
     kube.wait_for_pod(namespace, "app");
 
@@ -235,6 +237,7 @@ pub(super) fn locks_go_on_without_the_operator(kube: &KubeCluster) {
     let namespace = "alone";
     kube.create_namespace(namespace);
     kube.apply(namespace, &policy_manifest("local", "{memory: {}}", ""));
+    kube.wait_for_policy(namespace, "local");
     kube.apply(namespace, &pod_manifest("app", "local", ""));
     kube.wait_for_pod(namespace, "app");
 

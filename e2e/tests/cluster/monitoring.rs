@@ -454,6 +454,7 @@ fn inject_application_faults(kube: &KubeCluster) {
         FAULTS_NAMESPACE,
         &policy_manifest("narrow", backend, "keys: {maxHeld: 1}"),
     );
+    kube.wait_for_policy(FAULTS_NAMESPACE, "narrow");
     kube.apply(FAULTS_NAMESPACE, &pod_manifest("three", "narrow", ""));
     kube.wait_for_pod(FAULTS_NAMESPACE, "three");
     hold_with_stream(

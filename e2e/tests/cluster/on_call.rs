@@ -76,6 +76,7 @@ fn stage_incident(kube: &KubeCluster) {
         STUCK_NAMESPACE,
         &policy_manifest("guarded", "{kubernetes: {}}", spec),
     );
+    kube.wait_for_policy(STUCK_NAMESPACE, "guarded");
 
     let pods = [("one", ""), ("two", "pawl.dev/port: '5600'"), ("three", "")];
     for (pod, annotation) in pods {

@@ -63,6 +63,7 @@ pub(super) fn a_rotated_password_is_used_without_a_restart(kube: &KubeCluster) {
     );
 
     kube.wait_for_pod(namespace, "redis");
+    kube.wait_for_policy(namespace, "jobs");
     kube.apply(namespace, &pod_manifest("app", "jobs", ""));
     kube.wait_for_pod(namespace, "app");
     hold_with_stream(kube, namespace, "app", "-/held", &json!({"renew": "auto"}));
