@@ -4,6 +4,7 @@ pub(crate) mod clocks;
 pub(crate) mod confined_logins;
 pub(crate) mod cron;
 pub(crate) mod edits;
+pub(crate) mod forced_exits;
 pub(crate) mod forged_hints;
 pub(crate) mod fresh_grants;
 pub(crate) mod maintenance;
@@ -35,6 +36,7 @@ macro_rules! shared_key_tests {
             shared_keys::pollers_share_a_key,
             shared_keys::reported_expiries_outlive_the_sidecar,
             shared_keys::an_application_that_outlives_sigterm_keeps_its_key,
+            forced_exits::a_second_signal_frees_no_key,
             fresh_grants::a_caller_that_waited_gets_at_least_half_of_the_ttl,
             fresh_grants::the_min_hold_of_several_keys_counts_from_the_grant,
         );

@@ -170,7 +170,21 @@ impl TaskSet {
     ///
     /// # Errors
     /// Returns the first error, whether it occurred before or during the drain.
-    pub async fn run(mut self, drain: &Drain, grace: Duration) -> Result<(), TaskError> {
+    pub async fn run(self, drain: &Drain, grace: Duration) -> Result<(), TaskError> {
+        self.run_with_abort_hook(drain, grace, |_| {}).await
+    }
+
+    /// Like [`TaskSet::run`], but calls `before_abort` if the drain is forced or times out. The
+    /// remaining tasks have not been dropped at that point.
+    ///
+    /// # Errors
+    /// See [`TaskSet::run`].
+    pub async fn run_with_abort_hook(
+        mut self,
+        drain: &Drain,
+        grace: Duration,
+        before_abort: impl FnOnce(&TaskError),
+    ) -> Result<(), TaskError> {
         let signal = drain.signal();
         let first_failure = tokio::select! {
             // Poll the signal first. A task that exits because of the drain may be ready in the
@@ -192,6 +206,9 @@ impl TaskSet {
             () = tokio::time::sleep(grace) => Some(TaskError::Stuck { names: self.running_names(), grace }),
         };
 
+        if let Some(error @ (TaskError::Forced { .. } | TaskError::Stuck { .. })) = &drain_failure {
+            before_abort(error);
+        }
         self.set.abort_all();
         while self.set.join_next().await.is_some() {}
 

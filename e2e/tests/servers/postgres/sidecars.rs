@@ -13,6 +13,12 @@ mod advisory {
         edits::edits_cost_no_lease_and_refuse_no_acquire,
         private_sidecars::twenty_concurrent_runs_exclude_each_other_and_leave_nothing,
     );
+
+    #[tokio::test]
+    #[ignore = "waits for a minute"]
+    async fn a_drain_that_times_out_frees_no_key() {
+        crate::scenarios::forced_exits::a_drain_that_times_out_frees_no_key("advisory").await;
+    }
 }
 
 mod row {
