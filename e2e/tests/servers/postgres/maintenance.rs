@@ -4,7 +4,10 @@
 use std::time::Duration;
 
 use pawl_backends::postgres::PostgresMode;
-use pawl_e2e::server::postgres::{PostgresOptions, PostgresServer, multi_host_url};
+use pawl_e2e::{
+    server::postgres::{PostgresOptions, PostgresServer, multi_host_url},
+    sidecar::{POLICY_NAME, requests::call},
+};
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -123,6 +126,52 @@ async fn rotating_the_password_costs_nothing() {
     maintenance.rotate_password("new");
     server.terminate_sessions();
     assert_costs_nothing(maintenance, "rotate the password").await;
+}
+
+/// Starts the workload with the login `old`. That login and `next` get their privileges from the
+/// role `app`.
+async fn start_with_two_logins(mode: PostgresMode) -> (PostgresServer, Maintenance) {
+    let server = PostgresServer::start(PostgresOptions::default());
+    server.sql(
+        "CREATE ROLE app; ALTER DATABASE postgres OWNER TO app;
+         CREATE ROLE old LOGIN IN ROLE app; CREATE ROLE next LOGIN IN ROLE app",
+    );
+    let mut spec = spec(&server.url().replace("//", "//old@"), mode);
+    spec["backend"]["postgres"]["credentialsSecretRef"] = json!({"name": "db"});
+    let maintenance = Maintenance::start_with_password(&spec, "unused").await;
+
+    // In Row mode, the connections for renewals open a little later.
+    maintenance.settle().await;
+    (server, maintenance)
+}
+
+#[tokio::test]
+async fn dropping_the_old_login_costs_nothing() {
+    for mode in MODES {
+        let (server, maintenance) = start_with_two_logins(mode).await;
+
+        maintenance.rotate_username("next");
+        server.sql("DROP ROLE old");
+        assert_costs_nothing(maintenance, &format!("drop a login, {mode:?}")).await;
+    }
+}
+
+/// The secret files stay the same. A sidecar that gave up its connection could not log in again.
+#[tokio::test]
+async fn a_missing_privilege_costs_neither_a_connection_nor_a_lease() {
+    for mode in MODES {
+        let (server, maintenance) = start_with_two_logins(mode).await;
+        server.sql(
+            "ALTER ROLE old NOLOGIN; REVOKE EXECUTE ON FUNCTION pawl.read_mark FROM app, PUBLIC",
+        );
+
+        let job = format!("/v1/once/{POLICY_NAME}/job");
+        for sidecar in &maintenance.sidecars {
+            let response = call(sidecar, "POST", &job, r#"{"occurrence":"1"}"#).await;
+            assert!(response.body.to_string().contains("42501"), "{response:?}");
+        }
+        assert_costs_nothing(maintenance, &format!("revoke a privilege, {mode:?}")).await;
+    }
 }
 
 #[tokio::test]

@@ -97,6 +97,11 @@ impl Maintenance {
         write_secret(&self.secrets, "password", password);
     }
 
+    /// Puts a user name into the Secret of all sidecars. It overrides the one in the policy.
+    pub(crate) fn rotate_username(&self, username: &str) {
+        write_secret(&self.secrets, "username", username);
+    }
+
     /// Gives all sidecars the certificate for a `tls.caSecretRef`.
     pub(crate) fn mount_ca(&self, certificate: &str) {
         write_secret(&self.secrets, "ca.crt", certificate);
