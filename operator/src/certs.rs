@@ -183,6 +183,9 @@ fn report_expiry(not_after: i64, now: WallTime, concern: &HealthConcern) {
     let remaining = not_after.saturating_sub(now.unix_seconds());
     if remaining > i64::try_from(EXPIRY_WARNING_THRESHOLD.as_secs()).unwrap_or(i64::MAX) {
         concern.clear();
+    } else if remaining < 0 {
+        concern.raise("the webhook's certificate has expired");
+        tracing::error!("the webhook's certificate has expired");
     } else {
         concern.raise(format!(
             "the webhook's certificate expires in {remaining} s"

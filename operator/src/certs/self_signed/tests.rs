@@ -155,7 +155,7 @@ async fn api_servers_accept_the_certificate_through_all_rotations() {
             history.record_and_check(&harness, &replica);
             // At least a third of the lifetime remains, minus one poll interval, one propagation
             // delay and some slack.
-            assert!(replica.remaining_secs(&harness) > 600 - 36 - 60 - 5);
+            assert!(replica.remaining_secs(&harness) > 600 - 10 - 60 - 5);
 
             let expiry = replica.resolver.not_after().unwrap();
             if *expiries.last().unwrap() != expiry {
@@ -253,7 +253,8 @@ async fn an_imminent_expiry_is_reported_without_other_events() {
             harness.sleep_secs(4 * 3_600).await;
             assert!(!is_reported());
 
-            harness.sleep_secs(3_600).await;
+            // The last hour begins in 50 minutes, and a poll must follow within 10 s.
+            harness.sleep_secs(50 * 60 + 11).await;
             assert!(is_reported());
         };
 
@@ -261,6 +262,23 @@ async fn an_imminent_expiry_is_reported_without_other_events() {
             () = monitor_expiry(&config.timing, &harness.clock, &replica.resolver, &concern) => {}
             () = scenario => {}
         }
+    })
+    .await;
+}
+
+/// When a paused virtual machine resumes, a certificate is suddenly due, although no timer has
+/// advanced. Only the next poll notices that.
+#[tokio::test(start_paused = true)]
+async fn a_certificate_that_becomes_due_is_noticed_within_ten_seconds() {
+    run_scenario(|harness| async move {
+        let timing = RotationTiming::default();
+        let due_at = harness.clock.wall().plus(Duration::from_secs(1));
+        let not_after = due_at.plus(timing.lifetime / 3).unix_seconds();
+
+        wait_until_due(&harness.clock, &timing, not_after).await;
+
+        let delay = harness.clock.wall().saturating_since(due_at);
+        assert!(delay <= Duration::from_secs(10), "{delay:?}");
     })
     .await;
 }
