@@ -164,8 +164,9 @@ async fn try_late_key(set: &SentinelSet, scenario: &Maintenance) -> Duration {
     granted_at.elapsed()
 }
 
-/// Runs the script of `docs/maintenance.md`, with ports instead of host names.
-async fn run_failover_script(set: &SentinelSet) -> ExitStatus {
+/// Runs the script of `docs/maintenance.md`, with ports instead of host names, as the hook of
+/// `server`.
+async fn run_failover_script(set: &SentinelSet, server: &RedisServer) -> ExitStatus {
     let page = include_str!("../../../../docs/maintenance.md");
     let mut blocks = page.split("```").filter_map(|it| it.strip_prefix("sh\n"));
     let port = |server: &RedisServer| server.port().to_string();
@@ -173,7 +174,7 @@ async fn run_failover_script(set: &SentinelSet) -> ExitStatus {
         .find(|block| block.contains("SENTINEL FAILOVER"))
         .unwrap()
         .replace("SENTINEL -p 26379", &set.ports()[0].to_string())
-        .replace("PRIMARY", &port(set.initial_primary()))
+        .replace("PRIMARY", &port(server))
         .replace("REPLICA_1", &port(set.second_replica().unwrap()))
         .replace("REPLICA_2", &port(set.initial_replica()))
         .replace(" -h ", " -p ");
@@ -192,7 +193,8 @@ async fn pause_and_fail_over(set: &SentinelSet, scenario: &Maintenance) {
         try_late_key(set, scenario).await
     };
 
-    let (status, overlap) = tokio::join!(run_failover_script(set), late_key);
+    let script = run_failover_script(set, set.initial_primary());
+    let (status, overlap) = tokio::join!(script, late_key);
     assert!(status.success());
     assert_eq!(overlap, Duration::ZERO);
 }
@@ -283,12 +285,44 @@ async fn sentinel_failover_gives_up_on_stalled_replicas() {
     let _link = delay_replication(&set).await;
     acquire(&scenario.sidecars[0], "recent", "").await;
 
-    assert_eq!(run_failover_script(&set).await.code(), Some(1));
+    let status = run_failover_script(&set, set.initial_primary()).await;
+    assert_eq!(status.code(), Some(1));
 
     let report = scenario.finish("sentinel: stalled replicas").await;
     report.assert_harmless();
     report.assert_gaps_within(Duration::from_secs(5));
     wait_for_info(set.initial_replica(), "role:slave").await;
+}
+
+/// All pods of a StatefulSet have the same hook.
+#[tokio::test]
+async fn sentinel_failover_script_does_nothing_on_a_replica() {
+    let set = start_production_sentinels();
+
+    let status = run_failover_script(&set, set.second_replica().unwrap()).await;
+
+    assert_eq!(status.code(), Some(0));
+    assert_no_promotion(&set);
+}
+
+#[tokio::test]
+async fn sentinel_failover_script_fails_if_its_login_is_refused() {
+    let set = start_production_sentinels();
+    let primary = set.initial_primary();
+    primary.run::<()>(&["CONFIG", "SET", "requirepass", "secret"]);
+
+    let status = run_failover_script(&set, primary).await;
+
+    assert_eq!(status.code(), Some(1));
+    assert_no_promotion(&set);
+}
+
+#[track_caller]
+fn assert_no_promotion(set: &SentinelSet) {
+    for replica in [set.initial_replica(), set.second_replica().unwrap()] {
+        let info: String = replica.run(&["INFO", "replication"]);
+        assert!(info.contains("role:slave"), "{info}");
+    }
 }
 
 #[tokio::test]
