@@ -35,9 +35,20 @@ pub(super) async fn handle(
     let trace = OptionalTrace::start(&request, route.map_or("", |route| route.pattern));
     let step = match route {
         Some(route) => call_handler(api, &request, route),
+        None if request.path == "/metrics" => Err(ApiError::MetricsOnLockApi),
         None => Err(ApiError::UnknownPath),
     };
     (step, trace)
+}
+
+/// Returns the error for a method that the route does not allow.
+fn method_error(method: &str, route: Route<'_>) -> ApiError {
+    let allowed = route.allowed_methods();
+    if method == "DELETE" && route.pattern.starts_with("/v1/locks/") {
+        ApiError::DeleteOnLock(allowed)
+    } else {
+        ApiError::MethodNotAllowed(allowed)
+    }
 }
 
 fn call_handler(
@@ -47,7 +58,7 @@ fn call_handler(
 ) -> Result<NextStep, ApiError> {
     let verb = route
         .verb
-        .ok_or_else(|| ApiError::MethodNotAllowed(route.allowed_methods()))?;
+        .ok_or_else(|| method_error(request.method, route))?;
     api.limits.admit(verb)?;
 
     if !verb.has_query() && !request.query.is_empty() {

@@ -75,6 +75,19 @@ fn a_wrong_method_is_405_with_allow() {
 }
 
 #[test]
+fn common_mistakes_are_pointed_to_the_right_endpoint() {
+    let sidecar = TestSidecar::start();
+    for (method, path, expected) in [
+        ("GET", "/metrics", "on the admin port"),
+        ("DELETE", "/v1/locks/p/k", "DELETE /v1/leases/{leaseId}"),
+        ("DELETE", "/v1/locks/p", "DELETE /v1/leases/{leaseId}"),
+    ] {
+        let body = sidecar.call(method, path, "").body;
+        assert!(body.contains(expected), "{method} {path}: {body}");
+    }
+}
+
+#[test]
 fn an_unknown_path_is_404() {
     let sidecar = TestSidecar::start();
     for path in [
