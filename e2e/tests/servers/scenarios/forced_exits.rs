@@ -16,9 +16,13 @@ use super::shared_servers::{environment, spec};
 
 pub(crate) async fn a_second_signal_frees_no_key(backend: &str) {
     let key = format!("{backend}/second-signal");
+    let mut spec = spec(backend);
+    // The lease must not end before the signals, even on a busy machine.
+    spec["lease"] = json!({"ttl": "5s", "maxTtl": "5s"});
+
     let signal_again = async |sidecar: &SidecarProcess| sidecar.signal(Signal::INT);
 
-    assert_command_ends_before_successor(backend, &spec(backend), &key, signal_again).await;
+    assert_command_ends_before_successor(backend, &spec, &key, signal_again).await;
 }
 
 /// The sidecar is paused for longer than its whole shutdown may take, which is 41 s here.
