@@ -359,9 +359,13 @@ fn scrape(kube: &KubeCluster, kind: &str, target: &Value, port: &str, path: &str
     let path = format!("/api/v1/namespaces/{namespace}/{kind}/{name}:{port}/proxy{path}");
 
     // A Service gets its endpoints a moment after its pods have become ready.
-    kube.wait_until(&format!("{path} responds"), TIMEOUT_SECS, || {
-        kube.try_run(&["get", "--raw", &path], "").ok()
-    })
+    if kind == "services" {
+        kube.wait_until(&format!("{name} has endpoints"), TIMEOUT_SECS, || {
+            let endpoints = kube.get(&["endpoints", "-n", namespace, name]);
+            endpoints.pointer("/subsets/0/addresses").map(drop)
+        });
+    }
+    kube.run(&["get", "--raw", &path])
 }
 
 /// Returns the label selector for the alert `name` in [`FAULTS_NAMESPACE`].
