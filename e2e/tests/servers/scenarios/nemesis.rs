@@ -2,7 +2,7 @@
 //!
 //! `make nemesis BACKEND=redis SECONDS=600 SEED=7` runs rounds on one backend for the given time,
 //! and prints the seed of each round. Add a failing seed to `nemesis.seeds`, so that it always runs
-//! first.
+//! first. `PAWL_NEMESIS_FLOOD=false` leaves out the flood, which needs an idle machine.
 
 use std::{
     collections::BTreeMap,
@@ -13,7 +13,7 @@ use std::{
 use pawl_e2e::{
     nemesis::{
         Nemesis,
-        plan::{BackendSetup, RoundPlan},
+        plan::{BackendSetup, Fault, RoundPlan},
         repeat_until_meaningful,
     },
     server::packets::{PacketFilter, in_network_namespace},
@@ -85,7 +85,11 @@ async fn run_rounds(backend: BackendSetup, packets: Option<PacketFilter>) -> u32
             RoundPlan::lossy(backend, seed),
         ];
         for plan in plans {
-            let Some(plan) = plan else { continue };
+            let Some(mut plan) = plan else { continue };
+            if parse_env("PAWL_NEMESIS_FLOOD") == Some(false) {
+                plan.faults.retain(|fault| *fault != Fault::Overload);
+            }
+
             let fencing_enabled = true;
             let report = repeat_until_meaningful(async || {
                 let report = nemesis
