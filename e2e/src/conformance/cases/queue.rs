@@ -74,8 +74,9 @@ pub async fn fifo_keeps_newcomers_behind_waiters(cx: &CaseContext) {
     require_queue(&profile);
 
     let (key, hold, token) = cx.hold_new_key(&a).await;
+    // The age orders the two waiters, which could otherwise arrive in the same millisecond.
     let waiting = cx
-        .waiter(&key, &profile, Duration::ZERO)
+        .waiter(&key, &profile, Duration::from_secs(5))
         .with_owner("the waiter");
     b.expect_busy(&waiting).await;
 
