@@ -4,6 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use pawl_fixtures::demo::BankProcess;
+use pawl_lock::token::LEASES_PER_HOLD;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::{task::JoinSet, time::sleep};
@@ -39,6 +40,9 @@ pub struct LoadedBank {
 pub struct BankReport {
     /// The longest time without a payment.
     pub outage: Duration,
+    /// The longest time in which at most one hold made its first payment. Unlike the `outage`, it
+    /// covers a whole recovery pause, during which a surviving hold still serves its local waiters.
+    pub time_without_new_holds: Duration,
     /// The number of acknowledged payments that the ledger lacks.
     pub missing_payments: usize,
 }
@@ -96,7 +100,6 @@ impl LoadedBank {
         let mut leases = std::mem::take(&mut *self.leases.lock());
         leases.sort_by_key(|lease| lease.held_from);
 
-        let mut outage = Duration::ZERO;
         for (earlier, later) in leases.iter().zip(&leases[1..]) {
             assert!(
                 earlier.held_until <= later.held_from,
@@ -106,7 +109,6 @@ impl LoadedBank {
                 earlier.fencing_token < later.fencing_token,
                 "{earlier:?} {later:?}"
             );
-            outage = outage.max(Duration::from_micros(later.held_from - earlier.held_from));
         }
 
         let lost_updates = query("SELECT applied - reflected FROM pawl_demo.accounts");
@@ -115,9 +117,20 @@ impl LoadedBank {
         let booked = query("SELECT token FROM pawl_demo.ledger");
         let is_missing = |lease: &&PaymentLease| !booked.contains(&lease.fencing_token.to_string());
         let missing_payments = leases.iter().filter(is_missing).count();
+
+        let outage = longest_gap(&leases, 1);
+        leases.dedup_by_key(|lease| lease.fencing_token / u64::from(LEASES_PER_HOLD));
         BankReport {
             outage,
+            time_without_new_holds: longest_gap(&leases, 2),
             missing_payments,
         }
     }
+}
+
+/// Returns the longest time from the start of a lease to the start of the `distance`-th after it.
+fn longest_gap(leases: &[PaymentLease], distance: usize) -> Duration {
+    let pairs = leases.iter().zip(leases.iter().skip(distance));
+    let gaps = pairs.map(|(earlier, later)| later.held_from - earlier.held_from);
+    Duration::from_micros(gaps.max().unwrap_or(0))
 }

@@ -3,7 +3,7 @@
 use std::{thread, time::Duration};
 
 use pawl_e2e::{
-    bank::LoadedBank,
+    bank::{BankReport, LoadedBank},
     chart::{read_file, repo_root},
     server::postgres::PostgresServer,
     stalls::StallMeter,
@@ -71,11 +71,11 @@ async fn cause<'a>(
     standby
 }
 
-/// Checks the leases and the books, and returns the longest time without a payment.
+/// Checks the leases and the books, and returns what the callers have observed.
 ///
 /// The callers run on a worker thread, because operations on a server block.
 #[tokio::main(flavor = "multi_thread", worker_threads = 1)]
-async fn measure_outage(event: ServerEvent) -> Duration {
+async fn measure_outage(event: ServerEvent) -> BankReport {
     let primary = start_primary();
     let standby = primary.start_streaming_standby();
     let url = url(&[&primary, &standby]);
@@ -96,7 +96,7 @@ async fn measure_outage(event: ServerEvent) -> Duration {
         report.missing_payments > 0,
         event == ServerEvent::AsynchronousPromotion
     );
-    report.outage
+    report
 }
 
 /// Returns the second column of the page's table.
@@ -124,9 +124,13 @@ fn each_event_stops_payments_for_its_documented_pause() {
 
     let check = |event, pause: Duration| {
         let stalls = StallMeter::start();
-        let outage = measure_outage(event);
-        let expected = pause..pause + MAX_OVERHEAD + stalls.total();
-        assert!(expected.contains(&outage), "{event:?}: {outage:?}");
+        let report = measure_outage(event);
+        let max_outage = pause + MAX_OVERHEAD + stalls.total();
+        assert!(
+            report.time_without_new_holds >= pause,
+            "{event:?}: {report:?}"
+        );
+        assert!(report.outage < max_outage, "{event:?}: {report:?}");
     };
 
     // The short cases run one after another, while the long ones wait for their pauses to end.
