@@ -456,9 +456,16 @@ pub(super) fn existing_leases_survive_policy_changes(kube: &KubeCluster) {
     );
     assert_eq!(held["ttlMs"], 30_000, "{held}");
     kube.run(&["delete", "lockpolicy", "-n", namespace, "first"]);
-    kube.wait_until("rejecting new locks", TIMEOUT_SECS, || {
-        let refused = acquire(kube, namespace, "app", "first/other", &json!({}));
-        refused["status"].as_u64().filter(|status| *status >= 400)
+
+    let lease = held["leaseId"].as_str().unwrap();
+    let renew = format!(
+        "curl -fsS -H 'Content-Type: application/json' -d '{{}}' $PAWL_URL/v1/leases/{lease}/renew"
+    );
+    kube.wait_until("the sidecar has removed the policy", TIMEOUT_SECS, || {
+        let response = acquire(kube, namespace, "app", "first/other", &json!({}));
+        // In a new cluster, the garbage collector can take longer than the ttl.
+        kube.exec(namespace, "app", &renew).unwrap();
+        (response["code"] == "unknown_policy").then_some(())
     });
     let current = get_lease(kube, &held);
     assert_eq!(
