@@ -156,6 +156,10 @@ impl TlsError {
 }
 
 /// Returns ring, the only cryptography provider that the process uses. It is created once.
+#[expect(
+    deprecated,
+    reason = "we accept that ring has no post-quantum key exchange"
+)]
 pub fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
     Arc::clone(PROVIDER.get_or_init(|| Arc::new(rustls::crypto::ring::default_provider())))

@@ -166,7 +166,7 @@ impl CertificateAuthority {
             CertificateDer::from_pem_slice(self.certificate().as_bytes()).expect("valid PEM");
         roots.add(root).expect("a valid CA certificate");
 
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = pawl_kit::tls::provider();
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .expect("ring supports these TLS versions")

@@ -36,6 +36,10 @@ pub(super) fn connector(ca_file: Option<&Path>) -> Result<MakeRustlsConnect, Sto
         }
     }
 
+    #[expect(
+        deprecated,
+        reason = "we accept that ring has no post-quantum key exchange"
+    )]
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()

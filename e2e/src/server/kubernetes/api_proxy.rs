@@ -73,7 +73,7 @@ impl ApiProxy {
         let identity = server.identity();
         let certificate = CertificateDer::from_pem_slice(identity.certificate.as_bytes());
         let key = PrivateKeyDer::from_pem_slice(identity.key.as_bytes());
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = pawl_kit::tls::provider();
         let tls = rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
             .expect("ring supports these TLS versions")

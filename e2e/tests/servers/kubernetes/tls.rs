@@ -58,7 +58,7 @@ where
 /// Listens on a free port, and presents this certificate in each TLS handshake.
 async fn listen_with_certificate(identity: &TlsIdentity) -> (u16, JoinSet<()>) {
     let key = PrivateKeyDer::from_pem_slice(identity.key.as_bytes()).unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = pawl_kit::tls::provider();
     let config = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap()

@@ -54,7 +54,7 @@ impl ProxyConnector {
         let matcher = Matcher::builder()
             .https(proxy)
             .no(format!("{LOOPBACK_HOSTS},{no_proxy}"));
-        let matcher = Arc::new(matcher.build());
+        let matcher = Arc::new(matcher.build_lossy());
         Self { matcher, resolver }
     }
 
