@@ -314,6 +314,23 @@ fn no_request_can_be_smuggled_behind_an_ambiguous_body() {
     sidecar.acquire("p/k", "");
 }
 
+/// hyper 1.12.0 took the line feed and the next request's head for a trailer, and then ran that
+/// request's body as a request.
+#[test]
+fn no_request_can_be_smuggled_behind_a_bare_line_feed_after_the_last_chunk() {
+    let sidecar = TestSidecar::start();
+    let close = "Connection: close\r\n";
+    let smuggled = format_request("POST", "/v1/locks/p/k", close, "");
+    let first = request_with_headers("Transfer-Encoding: chunked\r\n") + "0\r\n\n";
+    let second = format_request("POST", "/v1/locks/p/other", close, &smuggled);
+
+    let mut connection = sidecar.connect();
+    connection.send(first + &second);
+    while connection.try_read_response().is_some() {}
+
+    sidecar.acquire("p/k", "");
+}
+
 #[test]
 fn too_many_or_too_long_headers_are_431() {
     let sidecar = TestSidecar::start();
