@@ -44,7 +44,8 @@ jobs:
     container:
       image: rust:1.95-bookworm
       # The tests create namespaces, mounts and cgroups, and keep data in /dev/shm.
-      options: --privileged --cgroupns=host --shm-size=2g
+      # Patroni's restart hangs unless an init process reaps orphans.
+      options: --init --privileged --cgroupns=host --shm-size=2g
     steps:
       - uses: actions/checkout@3d3c42e5aac5ba805825da76410c181273ba90b1 # v7.0.1
         with:
