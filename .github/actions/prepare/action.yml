@@ -14,3 +14,14 @@ runs:
         shared-key: ${{ inputs.cache-key }}
         # Only `main` saves the cache, because caches of pull requests would evict it.
         save-if: ${{ github.ref == 'refs/heads/main' }}
+    # rust-cache keeps only the files of cargo's builds. It restores other directories, such as
+    # target/programs, without their files, and an installer can mistake them for complete.
+    - name: Remove the directories that the cache has emptied
+      shell: bash
+      run: |
+        shopt -s nullglob
+        for directory in target/*; do
+          if [ -d "$directory" ] && [ -z "$(find "$directory" -maxdepth 2 -name .fingerprint)" ]; then
+            rm -rf "$directory"
+          fi
+        done
