@@ -1,9 +1,6 @@
 //! Tests `helm upgrade` of the chart while locks are being acquired and pods are being created.
 
-use std::{
-    sync::atomic::{AtomicBool, Ordering},
-    thread,
-};
+use std::thread;
 
 use pawl_e2e::{
     chart::chart_dir,
@@ -38,46 +35,26 @@ pub(super) fn the_chart_is_upgraded_under_load(kube: &KubeCluster) {
     bank::wait_for_contention(kube, bank::NAMESPACE, 2);
     let pods_before = pod_snapshot(kube);
 
-    let is_done = AtomicBool::new(false);
     let reviewed = thread::scope(|scope| {
+        let upgrade = scope.spawn(|| upgrade_and_restart_operator(kube));
+
         // Keep the webhook busy with dry runs of pod creations, none of which may fail.
-        let reviews = scope.spawn(|| {
-            let mut reviewed = 0;
-            while !is_done.load(Ordering::Relaxed) {
-                let pod = injection::pod_manifest("reviewed", "pawl-demo-postgres-advisory", "");
-                let args = [
-                    "create",
-                    "--dry-run=server",
-                    "-n",
-                    bank::NAMESPACE,
-                    "-f",
-                    "-",
-                ];
-                kube.try_run(&args, &pod)
-                    .unwrap_or_else(|error| panic!("after {reviewed} pods: {error}"));
-                reviewed += 1;
-            }
-            reviewed
-        });
-
-        // These values change the webhook's configuration and replace the operator's pods.
-        let values =
-            "operator.replicas=2,webhook.timeoutSeconds=9,operator.podAnnotations.upgraded=yes";
-        kube.install_chart("pawl", &chart_dir("pawl"), install::NAMESPACE, values, "");
-        // A restart replaces all operator pods again, and with them their certificates.
-        let deployment = "deployment/pawl-operator";
-        kube.run(&["rollout", "restart", "-n", install::NAMESPACE, deployment]);
-        kube.run(&[
-            "rollout",
-            "status",
-            "-n",
-            install::NAMESPACE,
-            deployment,
-            "--timeout=120s",
-        ]);
-
-        is_done.store(true, Ordering::Relaxed);
-        reviews.join().unwrap()
+        let mut reviewed = 0;
+        while !upgrade.is_finished() {
+            let pod = injection::pod_manifest("reviewed", "pawl-demo-postgres-advisory", "");
+            let args = [
+                "create",
+                "--dry-run=server",
+                "-n",
+                bank::NAMESPACE,
+                "-f",
+                "-",
+            ];
+            kube.try_run(&args, &pod)
+                .unwrap_or_else(|error| panic!("after {reviewed} pods: {error}"));
+            reviewed += 1;
+        }
+        reviewed
     });
     println!("{reviewed} pods were reviewed during the upgrade and a restart, all successfully");
     assert!(reviewed > 10, "{reviewed}");
@@ -90,6 +67,24 @@ pub(super) fn the_chart_is_upgraded_under_load(kube: &KubeCluster) {
     assert_bank_is_healthy(kube);
 
     bank::uninstall(kube);
+}
+
+fn upgrade_and_restart_operator(kube: &KubeCluster) {
+    // These values change the webhook's configuration and replace the operator's pods.
+    let values =
+        "operator.replicas=2,webhook.timeoutSeconds=9,operator.podAnnotations.upgraded=yes";
+    kube.install_chart("pawl", &chart_dir("pawl"), install::NAMESPACE, values, "");
+    // A restart replaces all operator pods again, and with them their certificates.
+    let deployment = "deployment/pawl-operator";
+    kube.run(&["rollout", "restart", "-n", install::NAMESPACE, deployment]);
+    kube.run(&[
+        "rollout",
+        "status",
+        "-n",
+        install::NAMESPACE,
+        deployment,
+        "--timeout=120s",
+    ]);
 }
 
 /// Asserts that the bank makes progress, has lost nothing, and has two sidecars that are ready.
