@@ -19,8 +19,6 @@ jobs:
         include:
           - architecture: arm64
             runner: macos-15
-          - architecture: amd64
-            runner: macos-15-intel
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 60
     steps:
