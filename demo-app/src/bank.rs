@@ -5,6 +5,7 @@
 //! maps errors to HTTP statuses.
 
 use std::collections::BTreeMap;
+use std::net::SocketAddr;
 use std::sync::{Arc, atomic::AtomicU64};
 use std::time::Duration;
 
@@ -15,7 +16,7 @@ use tokio_util::sync::CancellationToken;
 use crate::error::{CommandError, command_error, usage_error};
 use crate::locks::LockProvider;
 use crate::retry::retry_with_timeout;
-use crate::store::{BankStore, StoreError};
+use crate::store::{BankStore, StoreError, StoreOptions};
 
 mod api;
 mod execute;
@@ -82,6 +83,38 @@ pub async fn run(options: &BankOptions, stop: &CancellationToken) -> Result<(), 
         locks.close().await;
     }
     tracing::info!("the bank has stopped");
+    Ok(())
+}
+
+/// Serves the live page for the replicas of `store` until `stop` is cancelled. This bank publishes
+/// no report, so it does not count as a replica.
+pub async fn serve_page(
+    address: SocketAddr,
+    store: &str,
+    stop: &CancellationToken,
+) -> Result<(), CommandError> {
+    let listener = TcpListener::bind(address).await;
+    let listener = listener.map_err(command_error(format!("cannot listen on {address}")))?;
+
+    let store_options = StoreOptions {
+        schema: options::DEFAULT_SCHEMA.to_owned(),
+        ca_file: None,
+    };
+    let store = BankStore::open(store, &store_options).await;
+
+    let bank = Bank {
+        store: store.map_err(command_error("cannot open the store"))?,
+        mode: LockMode::None,
+        fencing: false,
+        locks: None,
+        think_time: Duration::ZERO,
+        retry_timeout: Duration::ZERO,
+        replica: "pawl-demo race".to_owned(),
+        url: format!("http://{address}"),
+        delayed: AtomicU64::new(0),
+        deductions: Mutex::default(),
+    };
+    server::serve(listener, &Arc::new(bank), stop).await;
     Ok(())
 }
 

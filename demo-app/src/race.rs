@@ -110,8 +110,8 @@ async fn run_rounds(
     think_time: Duration,
 ) -> Result<Vec<RaceRound>, CommandError> {
     let replica_count = usize::from(env.options.replicas);
-    let any_free_ports = vec![None; replica_count];
-    let banks = ReplicaGroup::start(env, mode, think_time, &any_free_ports).await?;
+    let store = env.store("race.db");
+    let banks = ReplicaGroup::start(env, mode, think_time, &store, replica_count).await?;
 
     let mut rounds = Vec::new();
     for (replicas, operations) in [

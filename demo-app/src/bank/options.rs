@@ -11,6 +11,8 @@ use crate::error::CommandError;
 use crate::units::{parse_bool, parse_duration};
 use crate::{locks, store};
 
+pub(super) const DEFAULT_SCHEMA: &str = "pawl_demo";
+
 /// The value of an option that is either `on` or `off`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
 pub enum OnOff {
@@ -64,7 +66,7 @@ pub struct BankOptions {
     #[arg(
         long,
         env = "BANK_SCHEMA",
-        default_value = "pawl_demo",
+        default_value = DEFAULT_SCHEMA,
         value_name = "NAME"
     )]
     pub schema: String,

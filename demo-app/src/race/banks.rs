@@ -1,6 +1,5 @@
 //! Starts the bank replicas for one lock mode, and provides a client for them.
 
-use std::net::SocketAddr;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -60,14 +59,14 @@ pub(super) enum DeductionOutcome {
 }
 
 impl ReplicaGroup {
-    /// Starts one replica for each entry of `addresses`, and waits until all are ready. `None`
-    /// selects a free port. `think_time` is each replica's pause between reading a balance and
-    /// writing it.
+    /// Starts `count` replicas on `store`, and waits until all are ready. `think_time` is each
+    /// replica's pause between reading a balance and writing it.
     pub(super) async fn start(
         env: &RaceEnvironment<'_>,
         mode: LockMode,
         think_time: Duration,
-        addresses: &[Option<SocketAddr>],
+        store: &str,
+        count: usize,
     ) -> Result<Self, CommandError> {
         let path = std::env::current_exe()
             .map_err(command_error("cannot find the path of this executable"))?;
@@ -75,8 +74,8 @@ impl ReplicaGroup {
 
         let mut replicas = Vec::new();
         let mut programs = Vec::new();
-        for (number, (address, sidecar)) in (1..).zip(addresses.iter().zip(sidecars)) {
-            let address = address.map_or_else(free_address, Ok)?;
+        for (number, sidecar) in (1..=count).zip(sidecars) {
+            let address = free_address()?;
             let name = format!("{}-{number}", mode.name());
             let client = HttpClient::new(&format!("http://{address}"));
             replicas.push(ReplicaClient(
@@ -91,7 +90,7 @@ impl ReplicaGroup {
                 log_file: env.log_dir.join(format!("bank-{name}.log")),
                 env: vec![
                     ("BANK_LISTEN", address.to_string()),
-                    ("BANK_STORE", env.store.clone()),
+                    ("BANK_STORE", store.to_owned()),
                     ("BANK_NAME", name),
                     ("LOCK_MODE", mode.name().to_owned()),
                     ("LOCK_WAIT", "30s".to_owned()),

@@ -32,10 +32,8 @@ pub(super) struct RaceEnvironment<'a> {
     /// One sidecar per replica. With the `memory` backend all replicas share a single sidecar,
     /// because the locks live in its memory.
     pub(super) sidecars: SidecarGroup,
-    /// The path or URL of the banks' store.
-    pub(super) store: String,
     pub(super) log_dir: PathBuf,
-    _scratch_dir: ScratchDir,
+    scratch_dir: ScratchDir,
 }
 
 impl<'a> RaceEnvironment<'a> {
@@ -53,7 +51,6 @@ impl<'a> RaceEnvironment<'a> {
 
         let scratch_dir =
             ScratchDir::new().map_err(command_error("cannot create a temporary directory"))?;
-        let sqlite_path = scratch_dir.path().join("bank.db").display().to_string();
 
         let policy = PolicyConfig {
             name: POLICY_NAME,
@@ -78,10 +75,16 @@ impl<'a> RaceEnvironment<'a> {
             name,
             started_at,
             sidecars,
-            store: options.store.clone().unwrap_or(sqlite_path),
             log_dir,
-            _scratch_dir: scratch_dir,
+            scratch_dir,
         })
+    }
+
+    /// Returns `--store`, or else the path of a temporary SQLite file with this name.
+    pub(super) fn store(&self, file_name: &str) -> String {
+        let path = self.scratch_dir.path().join(file_name);
+        let temporary = path.display().to_string();
+        self.options.store.clone().unwrap_or(temporary)
     }
 
     /// Prints a progress line to stderr, prefixed with the time since the start.

@@ -9,8 +9,8 @@ use std::time::Duration;
 use pawl_demo::http::HttpClient;
 use pawl_demo::units::format_amount;
 use pawl_fixtures::demo::{
-    ChildGuard, child_pids, demo_command, free_port, is_running, run_to_completion, wait_until,
-    write_script,
+    ChildGuard, TIMEOUT, child_pids, demo_command, free_port, is_running, run_to_completion,
+    sqlite_store, wait_until, write_script,
 };
 use pawl_fixtures::programs::require_built;
 use rustix::process::Signal;
@@ -205,33 +205,33 @@ async fn no_child_outlives_the_race() {
     }
 }
 
-#[tokio::test]
-async fn serve_keeps_the_page_up_with_a_locked_and_an_unlocked_account() {
-    let out = tempfile::tempdir().unwrap();
+/// Starts a race with `--serve`, and waits until its page responds.
+async fn start_serving(out: &Path, arguments: &[&str]) -> (ChildGuard, HttpClient) {
     let address = format!("127.0.0.1:{}", free_port());
-    let arguments = ["--replicas", "2", &format!("--serve={address}")];
-    let mut race = ChildGuard(race_command(out.path(), &arguments).spawn().unwrap());
+    let mut command = race_command(out, &["--replicas", "2", &format!("--serve={address}")]);
+    let race = ChildGuard(command.args(arguments).spawn().unwrap());
 
     let page = HttpClient::new(&format!("http://{address}")).unwrap();
-    let account = async |name: &str| {
-        let response = page
-            .get(&format!("/api/balance/{name}"), Duration::from_secs(5))
-            .await
-            .ok()?;
-        serde_json::from_slice::<serde_json::Value>(response.body()).ok()
-    };
+    let is_served = async || page.get("/livez", TIMEOUT).await.is_ok();
+    wait_until("the page is served", is_served).await;
+    (race, page)
+}
 
-    wait_until(
-        "the unlocked account has lost updates, and the locked one has deductions",
-        async || {
-            let unlocked = account("unlocked").await;
-            let locked = account("locked").await;
-            unlocked.is_some_and(|a| a["lostUpdates"].as_i64() > Some(2))
-                && locked.is_some_and(|a| a["deductions"].as_i64() > Some(6))
-        },
-    )
-    .await;
-    assert_eq!(account("locked").await.unwrap()["lostUpdates"], 0);
+/// Returns the list that the response to `path` has in `field`.
+async fn fetch_list(page: &HttpClient, path: &str, field: &str) -> Vec<Value> {
+    let response = page.get(path, TIMEOUT).await.unwrap();
+    let body: Value = serde_json::from_slice(response.body()).unwrap();
+    body[field].as_array().unwrap().clone()
+}
+
+#[tokio::test]
+async fn serve_shows_one_account_until_it_is_interrupted() {
+    let out = tempfile::tempdir().unwrap();
+    let (mut race, page) = start_serving(out.path(), &[]).await;
+
+    let accounts = async || fetch_list(&page, "/api/overview", "accounts").await;
+    wait_until("an account is open", async || !accounts().await.is_empty()).await;
+    assert_eq!(accounts().await.len(), 1);
 
     race.signal(Signal::INT);
     assert_eq!(race.wait().await.code(), Some(0), "the race had passed");
@@ -239,4 +239,43 @@ async fn serve_keeps_the_page_up_with_a_locked_and_an_unlocked_account() {
         page.get("/livez", Duration::from_secs(1)).await.is_err(),
         "the page is no longer served"
     );
+}
+
+#[tokio::test]
+async fn serve_keeps_the_accounts_in_a_given_store() {
+    let out = tempfile::tempdir().unwrap();
+    let store = sqlite_store(out.path());
+    let (_race, page) = start_serving(out.path(), &["--store", &store]).await;
+
+    // The race has opened an account for each of its four modes.
+    let accounts = fetch_list(&page, "/api/overview", "accounts").await;
+    assert!(accounts.len() >= 4, "{accounts:?}");
+}
+
+#[tokio::test]
+#[ignore = "waits for two phases of 15 s"]
+async fn serve_alternates_and_a_phase_with_pawl_loses_no_payment() {
+    let out = tempfile::tempdir().unwrap();
+    let (_race, page) = start_serving(out.path(), &[]).await;
+
+    let mut phases: Vec<Vec<Value>> = Vec::new();
+    wait_until("a phase with Pawl has ended", async || {
+        let samples = fetch_list(&page, "/api/timeline", "samples").await;
+        let chunks = samples.chunk_by(|a, b| a["modes"] == b["modes"]);
+        phases = chunks.map(<[Value]>::to_vec).collect();
+
+        // On a busy machine, two samples between the phases can have both modes.
+        phases.retain(|phase| phase.len() > 2);
+        phases.len() >= 3
+    })
+    .await;
+
+    let modes: Vec<&Value> = phases.iter().map(|phase| &phase[0]["modes"]).collect();
+    assert_eq!(json!(modes), json!([["none"], ["sidecar"], ["none"]]));
+
+    let start = &phases[1][0]["totals"];
+    let end = &phases[1].last().unwrap()["totals"];
+    assert_ne!(start["lostUpdates"], 0.0, "no loss without a lock");
+    assert_ne!(end["expected"], start["expected"], "no payment with Pawl");
+    assert_eq!(end["lostUpdates"], start["lostUpdates"]);
 }
