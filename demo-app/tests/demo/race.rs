@@ -84,7 +84,8 @@ fn assert_readme_matches_output(printed: &str) {
 
     let readme = include_str!("../../../README.md");
     let (_, sample) = readme.split_once("$ make race\n").unwrap();
-    for line in sample.lines().take_while(|line| *line != "```") {
+    let sample = sample.lines().take_while(|line| *line != "```");
+    for line in sample.filter(|line| *line != "…") {
         assert!(printed.contains(&normalize(line)), "{line}\n{printed:#?}");
     }
 }
