@@ -90,6 +90,8 @@ pub fn main() -> ExitCode {
 
     let default_filter = match cli.command {
         DemoCommand::Bank(_) => "info",
+        // The race reports a failing backend once. The client would warn at each attempt.
+        DemoCommand::Race(_) => "warn,pawl_client=error",
         _ => "warn",
     };
     init_logging(cli.log_format, default_filter);

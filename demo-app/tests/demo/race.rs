@@ -161,6 +161,19 @@ async fn a_broken_lock_fails_the_race_and_the_output_names_the_mode() {
     );
 }
 
+#[tokio::test]
+#[ignore = "waits 20 s for the backend"]
+async fn an_unreachable_backend_causes_one_notice_and_one_error() {
+    let out = tempfile::tempdir().unwrap();
+    let arguments = ["--backend", "redis://127.0.0.1:1", "--replicas", "2"];
+
+    let output = run_to_completion(race_command(out.path(), &arguments)).await;
+
+    let printed = String::from_utf8(output.stderr).unwrap();
+    assert_eq!(printed.lines().count(), 2, "{printed}");
+    assert!(printed.contains("127.0.0.1:1"), "{printed}");
+}
+
 /// This is what `pawl-demo race 2>&1 | head` does.
 #[tokio::test]
 async fn the_race_finishes_if_nobody_reads_its_output() {
