@@ -8,6 +8,7 @@
 //! * [`mod@nemesis`], [`history`]: workers under faults, and a check of what they observed.
 //! * [`http`], [`sidecar`]: sidecars as processes, and an HTTP client for them.
 //! * [`cluster`]: a one-node Kubernetes cluster on this machine.
+//! * [`pages`]: reads examples from the documentation.
 //! * [`programs`]: finds the programs that tests start.
 //! * [`server`]: real servers on free loopback ports, which never outlive the test process.
 //! * [`stalls`]: measures how long a busy machine keeps threads from running.
@@ -28,6 +29,7 @@ pub mod harness;
 pub mod history;
 pub mod http;
 pub mod nemesis;
+pub mod pages;
 pub mod programs;
 pub mod samples;
 pub mod server;

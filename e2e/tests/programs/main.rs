@@ -14,6 +14,5 @@ mod dashboards;
 mod demo;
 mod flags;
 mod guard;
-mod pages;
 mod run;
 mod sidecar;

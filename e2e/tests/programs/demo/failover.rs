@@ -2,6 +2,7 @@
 
 use pawl_e2e::{
     harness::wait_for,
+    pages::code_block,
     server::postgres::{PostgresOptions, PostgresServer, multi_host_url},
     sidecar::{
         SidecarProcess,
@@ -9,8 +10,6 @@ use pawl_e2e::{
     },
 };
 use serde_json::{Value, json};
-
-use crate::pages::code_block;
 
 mod outages;
 

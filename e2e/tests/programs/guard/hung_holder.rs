@@ -4,6 +4,7 @@
 use futures::future::join_all;
 use pawl_e2e::{
     harness::wait_for,
+    pages::code_block,
     server::postgres::PostgresServer,
     sidecar::{
         POLICY_NAME, SidecarProcess,
@@ -13,7 +14,6 @@ use pawl_e2e::{
 use serde_json::json;
 
 use super::{Session, start_server};
-use crate::pages::code_block;
 
 const WAITERS: usize = 20;
 

@@ -6,6 +6,7 @@ use std::{
     time::Duration,
 };
 
+use pawl_e2e::pages::code_block;
 use pawl_fixtures::{
     cli::TestProcess,
     sidecar::{DEFAULT_POLICY, TestSidecar, normalize_json},
@@ -13,7 +14,6 @@ use pawl_fixtures::{
 use serde_json::Value;
 
 use super::openapi::install_from_pypi;
-use crate::pages::code_block;
 
 /// The pinned version of httpx.
 const HTTPX_VERSION: &str = "0.29.0";

@@ -2,14 +2,12 @@
 
 use std::process::{Command, Stdio};
 
-use pawl_e2e::chart::repo_root;
+use pawl_e2e::{chart::repo_root, pages::code_block};
 use pawl_fixtures::{
     cli::{TestProcess, pawl_binary},
     sidecar::{TestSidecar, raw::RawConnection},
 };
 use serde_json::{Map, Value};
-
-use crate::pages::code_block;
 
 fn start_sidecar() -> TestSidecar {
     TestSidecar::start_without_files(|command| {
