@@ -17,6 +17,7 @@ mod limits;
 mod listening;
 mod lossless;
 mod maintenance;
+mod manual_install;
 mod marks;
 mod nemesis;
 mod pause_start;

@@ -170,7 +170,9 @@ async fn a_role_that_may_not_upgrade_is_told_which_sql_to_run() {
     let config = || as_user(config_at(&server.url(), PostgresMode::Row), "app", "");
 
     let error = expect_acquire_error(config(), ErrorCategory::Config).await;
-    assert!(error.to_string().contains("upkeep.sql of Pawl"), "{error}");
+    for advice in ["log in as the functions' owner,", "upkeep.sql of Pawl"] {
+        assert!(error.to_string().contains(advice), "{error}");
+    }
 
     server.sql(&schema_sql(&SchemaName::default()));
     assert_locking_works(config()).await;
