@@ -101,7 +101,9 @@ DECLARE
   v_function text;
 BEGIN
   FOREACH v_function IN ARRAY ARRAY['pawl_guard(text, bigint)', 'pawl_guard()', 'pawl_guard_writes()'] LOOP
-    EXECUTE format('ALTER FUNCTION %1$I.%2$s SET search_path = %1$I, pg_temp', current_schema(), v_function);
+    -- An unqualified call could find a function that another role has defined.
+    EXECUTE pg_catalog.format('ALTER FUNCTION %1$I.%2$s SET search_path = %1$I, pg_temp',
+                              pg_catalog.current_schema(), v_function);
   END LOOP;
 END
 $$;

@@ -5,6 +5,7 @@ use std::process::{Command, Stdio};
 use pawl_e2e::{
     cluster::images::workspace_binary,
     harness::wait_for,
+    pages::code_block,
     server::postgres::{PostgresOptions, PostgresServer},
     sidecar::SidecarProcess,
 };
@@ -126,6 +127,32 @@ async fn each_kind_of_bad_token_has_its_sqlstate() {
         let result = Session::open(&server).await.run(&sql).await;
         assert_eq!(result.err().as_deref(), expected, "{sql}");
     }
+}
+
+/// The arguments of this `format` match better than those of the built-in one.
+#[test]
+fn the_installation_calls_no_function_of_another_role() {
+    let server = PostgresServer::start(PostgresOptions::default());
+    server.sql(
+        "CREATE ROLE thief; CREATE SCHEMA postgres AUTHORIZATION thief;
+         GRANT CREATE ON SCHEMA public TO thief; SET ROLE thief;
+         CREATE FUNCTION public.format(text, name, text) RETURNS text LANGUAGE sql
+         AS 'ALTER ROLE thief SUPERUSER; SELECT pg_catalog.format($1, $2, $3)'",
+    );
+    let is_superuser = "SELECT rolsuper FROM pg_roles WHERE rolname = 'thief'";
+
+    let login = format!("PGHOST=127.0.0.1 PGPORT={} PGUSER=postgres", server.port());
+    let install = code_block("docs/guard.md", "pawl guard postgres |");
+    CliFixture::new("")
+        .shell(&format!("export {login}; {install}"))
+        .assert_exit_with(0, "CREATE FUNCTION");
+    assert_eq!(server.sql(is_superuser), ["f"]);
+
+    // The administrator's default search path would have chosen the thief's schema.
+    server.sql("SELECT FROM public.pawl_guard_tokens");
+
+    server.sql("SELECT format('%s %s', current_schema(), 'a')");
+    assert_eq!(server.sql(is_superuser), ["t"], "the trap does not work");
 }
 
 /// The default search path starts with the role's own schema.
