@@ -17,7 +17,7 @@ pub enum ReviewOutcome {
     Skipped,
     /// The pod was refused.
     Denied,
-    /// The request was not a review.
+    /// The request was not a review, or was a large one that got no permit in time.
     Invalid,
 }
 

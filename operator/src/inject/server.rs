@@ -9,7 +9,9 @@
 //! - A body has at most [`MAX_BODY_BYTES`]. Only [`MAX_LARGE_REVIEWS`] bodies above
 //!   [`SMALL_BODY_BYTES`] are in memory at a time, and the usual pod does not wait for them. Each
 //!   address has at most one, so that a client which stalls its bodies delays only itself.
-//! - A TLS handshake and a request body may each take [`READ_TIMEOUT`].
+//! - A response above [`SMALL_BODY_BYTES`] needs the same permit, even if its request was small.
+//! - A TLS handshake, a request body and the wait for a response's permit may each take
+//!   [`READ_TIMEOUT`].
 
 use std::{
     collections::HashMap, convert::Infallible, net::IpAddr, pin::pin, sync::Arc, time::Duration,
@@ -56,7 +58,7 @@ pub const MAX_CONNECTIONS: usize = 256;
 pub const MAX_BODY_BYTES: usize = 3 * 1024 * 1024;
 /// The size up to which every connection may have a body in memory.
 const SMALL_BODY_BYTES: u64 = 64 * 1024;
-/// How many larger bodies, or the responses to them, may be in memory.
+/// How many reviews with a larger request or response may be in memory.
 const MAX_LARGE_REVIEWS: usize = 2;
 const MAX_HEADERS: usize = 64;
 /// The maximum size of a request line and its headers.
@@ -107,7 +109,7 @@ impl AddressLimits {
 /// The body of a response. It keeps its review's permit until the client has received it.
 struct ReplyBody {
     json: String,
-    _permit: Option<LargeReviewPermit>,
+    permit: Option<LargeReviewPermit>,
 }
 
 impl AsRef<[u8]> for ReplyBody {
@@ -234,17 +236,7 @@ impl WebhookServer {
             return response;
         }
 
-        let read_and_review = async {
-            let (body, permit) = self.read_review(request, address_limit).await?;
-            let result = review(&self.config, &body).await;
-            let (reply, outcome) = result.map_err(|error| error.to_problem())?;
-            let reply = ReplyBody {
-                json: reply.to_string(),
-                _permit: permit,
-            };
-            Ok::<_, Problem>((reply, outcome))
-        };
-        let (response, outcome) = match read_and_review.await {
+        let (response, outcome) = match self.read_and_review(request, address_limit).await {
             Ok((reply, outcome)) => {
                 let mut response = Response::new(Full::new(Bytes::from_owner(reply)));
                 let json = HeaderValue::from_static("application/json");
@@ -252,16 +244,51 @@ impl WebhookServer {
                 (response, outcome)
             }
             Err(problem) => {
-                tracing::debug!(
-                    ?problem,
-                    "rejected a request that is not an admission review"
-                );
+                tracing::debug!(?problem, "rejected a webhook request");
                 (problem.to_response(), ReviewOutcome::Invalid)
             }
         };
 
         self.metrics.record(outcome);
         response
+    }
+
+    /// Reads a review, and returns its response. A large response always has a permit.
+    async fn read_and_review(
+        &self,
+        request: Request<Incoming>,
+        address_limit: Arc<Semaphore>,
+    ) -> Result<(ReplyBody, ReviewOutcome), Problem> {
+        let (body, permit) = self
+            .read_review(request, Arc::clone(&address_limit))
+            .await?;
+        let (reply, outcome) = self.build_reply(&body, permit).await?;
+        if reply.permit.is_some() || reply.json.len() as u64 <= SMALL_BODY_BYTES {
+            return Ok((reply, outcome));
+        }
+
+        // The response must not stay in memory during the wait, so it is built again afterwards.
+        drop(reply);
+        let Ok(permit) = timeout(READ_TIMEOUT, self.admit_large_review(address_limit)).await else {
+            let title = "Too many large reviews are in progress";
+            let status = StatusCode::SERVICE_UNAVAILABLE;
+            return Err(Problem::new(status, "overloaded", title));
+        };
+        self.build_reply(&body, permit).await
+    }
+
+    async fn build_reply(
+        &self,
+        body: &[u8],
+        permit: Option<LargeReviewPermit>,
+    ) -> Result<(ReplyBody, ReviewOutcome), Problem> {
+        let result = review(&self.config, body).await;
+        let (reply, outcome) = result.map_err(|error| error.to_problem())?;
+
+        // The limits count the length, but the capacity can be twice as large.
+        let mut json = reply.to_string();
+        json.shrink_to_fit();
+        Ok((ReplyBody { json, permit }, outcome))
     }
 
     /// Waits for a permit. The semaphores are never closed, so it always returns one.

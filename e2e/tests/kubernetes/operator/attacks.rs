@@ -18,7 +18,7 @@ use tokio::{
     net::{TcpSocket, TcpStream},
     time::{Instant, sleep},
 };
-use tokio_rustls::TlsConnector;
+use tokio_rustls::{TlsConnector, client::TlsStream};
 
 use super::{
     harness::{OperatorHarness, OperatorProcess, condition},
@@ -29,9 +29,13 @@ use super::{
 const MEMORY_LIMIT_KIB: u64 = 128 * 1024;
 const ATTACK_DURATION: Duration = Duration::from_secs(8);
 
-/// Connects from an address other than that of the API server, as a pod does.
+/// Connects from an address other than that of the API server, as a pod does. The receive window
+/// is small, so a response that is not read stays with the operator.
 async fn connect_as_stranger(port: u16) -> std::io::Result<TcpStream> {
     let socket = TcpSocket::new_v4()?;
+    socket.set_recv_buffer_size(1024)?;
+    // With the loopback's large segments, the kernel's send buffer would take the whole response.
+    socket2::SockRef::from(&socket).set_tcp_mss(1400)?;
     socket.bind(SocketAddr::from(([127, 0, 0, 2], 0)))?;
     socket.connect(([127, 0, 0, 1], port).into()).await
 }
@@ -45,21 +49,39 @@ async fn stay_connected(port: u16) {
     }
 }
 
-/// Sends the same body again and again, and counts the responses.
-async fn keep_posting(tls: &TlsConnector, port: u16, body: &str, responses: &Cell<u32>) {
+/// Returns a connector that trusts the webhook's CA.
+async fn webhook_connector(harness: &OperatorHarness) -> TlsConnector {
+    let hooks: Api<MutatingWebhookConfiguration> = Api::all(harness.client.clone());
+    let mut hooks = hooks.get("00-pawl-inject").await.unwrap().webhooks.unwrap();
+    let authority = String::from_utf8(hooks.remove(0).client_config.ca_bundle.unwrap().0).unwrap();
+    TlsConnector::from(client_config_trusting(&authority))
+}
+
+/// Sends a review, and returns the connection with its response unread.
+async fn send_review(
+    tls: &TlsConnector,
+    stream: TcpStream,
+    body: &str,
+) -> std::io::Result<TlsStream<TcpStream>> {
     let head = format!(
         "POST /inject HTTP/1.1\r\nHost: x\r\nContent-Type: application/json\r\nContent-Length: {}\r\n\r\n",
         body.len()
     );
+
+    let name = "pawl-webhook.pawl-system.svc".try_into().unwrap();
+    let mut stream = tls.connect(name, stream).await?;
+    stream.write_all(head.as_bytes()).await?;
+    stream.write_all(body.as_bytes()).await?;
+    stream.flush().await?;
+    Ok(stream)
+}
+
+/// Sends the same body again and again, and counts the responses.
+async fn keep_posting(tls: &TlsConnector, port: u16, body: &str, responses: &Cell<u32>) {
     let post = async || {
-        let name = "pawl-webhook.pawl-system.svc".try_into().unwrap();
         // These connections do not compete with the idle ones, so that their bodies arrive.
         let stream = TcpStream::connect(("127.0.0.1", port)).await?;
-        let mut stream = tls.connect(name, stream).await?;
-        stream.write_all(head.as_bytes()).await?;
-        stream.write_all(body.as_bytes()).await?;
-        stream.flush().await?;
-        stream.read_u8().await
+        send_review(tls, stream, body).await?.read_u8().await
     };
 
     loop {
@@ -83,7 +105,22 @@ fn review_with_repeated_proxy_lists() -> String {
     let mut pod = json!(pod("proxied", &annotations));
     pod["spec"]["containers"][0]["env"] = variables.into();
     pod["spec"]["initContainers"] = json!([{"name": "pawl-sidecar", "restartPolicy": "Always"}]);
+    review_of(&pod)
+}
 
+/// Returns a review of just under 64 KiB, whose response is about four times as large.
+fn review_with_many_proxied_containers() -> String {
+    let variables = json!([{"name": "NO_PROXY", "value": "x".repeat(440)}]);
+    let containers = (0..127).map(|number| json!({"name": format!("c{number}"), "env": variables}));
+
+    let annotations =
+        json!({"pawl.dev/policies": "jobs", "pawl.dev/cli": "true", "pawl.dev/socket": "true"});
+    let mut pod = json!(pod("proxied", &annotations));
+    pod["spec"]["containers"] = containers.collect();
+    review_of(&pod)
+}
+
+fn review_of(pod: &Value) -> String {
     let kind = json!({"version": "v1", "kind": "Pod"});
     json!({
         "apiVersion": "admission.k8s.io/v1",
@@ -137,10 +174,7 @@ async fn under_all_attacks_at_once_memory_is_bounded_and_a_pod_is_admitted() {
 
     let operator = harness.start_serving_operator().await;
     let port = operator.webhook_port;
-    let hooks: Api<MutatingWebhookConfiguration> = Api::all(harness.client.clone());
-    let mut hooks = hooks.get("00-pawl-inject").await.unwrap().webhooks.unwrap();
-    let authority = String::from_utf8(hooks.remove(0).client_config.ca_bundle.unwrap().0).unwrap();
-    let tls = TlsConnector::from(client_config_trusting(&authority));
+    let tls = webhook_connector(&harness).await;
 
     let tiny_objects = format!("[{}0]", r#"{"":0},"#.repeat(440_000));
     let large_pod =
@@ -199,6 +233,50 @@ async fn under_all_attacks_at_once_memory_is_bounded_and_a_pod_is_admitted() {
     );
     assert!(peak < MEMORY_LIMIT_KIB, "{peak} KiB");
     assert!(latency < Duration::from_secs(1), "{latencies:?}");
+}
+
+#[tokio::test]
+#[ignore = "a debug operator takes many seconds for 250 large pods"]
+async fn unread_responses_do_not_exhaust_the_operators_memory() {
+    const CONNECTIONS: u32 = 250;
+    let harness = OperatorHarness::new().await;
+    harness.server.create_namespace("shop").await;
+    let memory = json!({"backend": {"memory": {}}});
+    harness.apply_policy("shop", "jobs", &memory).await;
+    let operator = harness.start_serving_operator().await;
+    let tls = webhook_connector(&harness).await;
+
+    let review = review_with_many_proxied_containers();
+    assert!(review.len() < 64 * 1024, "{} bytes", review.len());
+    let mut connections = Vec::new();
+    for _ in 0..CONNECTIONS {
+        let stream = connect_as_stranger(operator.webhook_port).await.unwrap();
+        connections.push(send_review(&tls, stream, &review).await.unwrap());
+    }
+
+    let mut refused = 0;
+    for connection in &mut connections {
+        let mut status = [0; 12];
+        connection.read_exact(&mut status).await.unwrap();
+        refused += u32::from(&status == b"HTTP/1.1 503");
+    }
+
+    let peak = peak_resident_kib(&operator);
+    println!("peak {peak} KiB");
+    assert!(peak < MEMORY_LIMIT_KIB * 3 / 4, "{peak} KiB");
+    assert!(refused > 0, "no response had to wait for a permit");
+
+    // The stranger has only one of the permits for large responses.
+    let review: Value = serde_json::from_str(&review).unwrap();
+    let mut large: Pod = serde_json::from_value(review["request"]["object"].clone()).unwrap();
+    for container in &mut large.spec.as_mut().unwrap().containers {
+        container.image = Some("app".to_owned());
+    }
+    harness
+        .pods("shop")
+        .create(&dry_run(), &large)
+        .await
+        .unwrap();
 }
 
 /// The admission policy cannot protect `managedFields`, because the garbage collector changes it.

@@ -29,6 +29,7 @@ struct TestServer {
     address: SocketAddr,
     roots: RootCertStore,
     registry: Registry,
+    large_reviews: Arc<Semaphore>,
     stop: Option<oneshot::Sender<()>>,
     task: JoinSet<()>,
 }
@@ -47,6 +48,7 @@ impl TestServer {
         let registry = Registry::new();
         let mut webhook = WebhookServer::new(config(), &registry).unwrap();
         webhook.max_connections = max_connections;
+        let large_reviews = Arc::clone(&webhook.large_reviews);
 
         let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
         let address = listener.local_addr().unwrap();
@@ -61,6 +63,7 @@ impl TestServer {
             address,
             roots,
             registry,
+            large_reviews,
             stop: Some(stop),
             task,
         }
@@ -311,6 +314,26 @@ async fn large_bodies_are_limited_for_each_address_and_in_total() {
     stalled.clear();
     assert_eq!(call.await.0, 200);
 
+    server.shut_down().await;
+}
+
+#[tokio::test]
+async fn a_large_response_to_a_small_request_needs_a_permit() {
+    let mut server = TestServer::start(AMPLE_CONNECTIONS).await;
+    // The patch repeats each list for both spellings of the variable.
+    let variables = json!([{"name": "NO_PROXY", "value": "x".repeat(15_000)}]);
+    let containers = ["a", "b", "c"].map(|name| json!({"name": name, "env": variables}));
+    let mut pod = minimal_pod();
+    pod["spec"]["containers"] = json!(containers);
+    let review = admission_review(&pod).to_string().into_bytes();
+
+    server.large_reviews.forget_permits(MAX_LARGE_REVIEWS);
+    let (status, problem) = server.call(POST_HEAD, &review).await;
+    assert_eq!((status, &problem["code"]), (503, &json!("overloaded")));
+
+    server.large_reviews.add_permits(1);
+    let (status, body) = server.call(POST_HEAD, &review).await;
+    assert_eq!((status, &body["response"]["allowed"]), (200, &json!(true)));
     server.shut_down().await;
 }
 
