@@ -32,6 +32,8 @@ const MAX_UID_BYTES: usize = 256;
 const MAX_JSON_VALUES: usize = 30_000;
 /// The maximum length of a pod's name.
 const MAX_NAME_CHARS: usize = 253;
+/// The maximum length of an error's detail. serde's messages can quote a value of any length.
+const MAX_DETAIL_CHARS: usize = 256;
 
 /// Why a request body is not a valid admission review. The API server never sends such requests.
 #[derive(Debug, thiserror::Error)]
@@ -63,8 +65,9 @@ impl ReviewError {
 
     pub(super) fn to_problem(&self) -> Problem {
         let title = "Not an admission review";
+        let detail: String = self.to_string().chars().take(MAX_DETAIL_CHARS).collect();
         Problem::new(StatusCode::BAD_REQUEST, "invalid_review", title)
-            .with_detail(self.to_string())
+            .with_detail(detail)
             .with_reason(self.category())
     }
 }

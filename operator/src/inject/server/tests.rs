@@ -205,6 +205,20 @@ async fn invalid_requests_get_a_problem_response() {
     server.shut_down().await;
 }
 
+/// A problem response has no permit, so it must be small.
+#[tokio::test]
+async fn a_problem_does_not_quote_a_long_value() {
+    let mut server = TestServer::start(AMPLE_CONNECTIONS).await;
+    let body = json!({"request": "x".repeat(100_000), "tooManyValues": vec![0; 40_000]});
+
+    let (status, problem) = server.call(POST_HEAD, body.to_string().as_bytes()).await;
+
+    let length = problem.to_string().len();
+    assert_eq!(status, 400);
+    assert!(length < 1000, "{length} bytes");
+    server.shut_down().await;
+}
+
 #[tokio::test]
 async fn an_endless_body_is_refused_at_the_maximum_size() {
     let mut server = TestServer::start(AMPLE_CONNECTIONS).await;
