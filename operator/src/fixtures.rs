@@ -221,6 +221,11 @@ impl FakeApi {
         self.state().rejected_prefix = Some((prefix, code));
     }
 
+    /// Undoes [`Self::reject_path_prefix`].
+    pub(crate) fn accept_all_paths(&self) {
+        self.state().rejected_prefix = None;
+    }
+
     /// Starts buffering watch events instead of delivering them.
     pub(crate) fn pause_watches(&self) {
         self.state().buffered_events = Some(Vec::new());

@@ -19,3 +19,4 @@ mod propagation;
 mod resilience;
 mod scale;
 mod sidecar_restarts;
+mod silent_connections;

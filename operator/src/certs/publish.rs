@@ -2,7 +2,7 @@
 
 use std::{collections::BTreeSet, pin::pin, time::Duration};
 
-use futures::StreamExt as _;
+use futures::{Stream, StreamExt as _, TryStreamExt as _};
 use k8s_openapi::{
     ByteString,
     api::{
@@ -15,7 +15,7 @@ use kube::{
     api::{ListParams, Patch},
     runtime::{
         WatchStreamExt as _,
-        watcher::{self, watch_object},
+        watcher::{self, Event, watcher},
     },
 };
 use pawl_kit::{admin::HealthConcern, clock::Clock};
@@ -28,7 +28,10 @@ use super::{
     SelfSignedConfig,
     bundle::{self, MergeInput},
 };
-use crate::api::{CallError, call, patch_params};
+use crate::{
+    api::{CallError, call, patch_params},
+    watch::WATCH_SECONDS,
+};
 
 /// The minimum delay before a retry.
 const MIN_BACKOFF: Duration = Duration::from_millis(200);
@@ -82,7 +85,8 @@ impl CaPublisher {
     /// forever, and is cancel safe.
     pub(super) async fn run(mut self, concern: &HealthConcern) {
         let api: Api<MutatingWebhookConfiguration> = Api::all(self.config.client.clone());
-        let changes = watch_object(api.clone(), &self.config.configuration).default_backoff();
+        let changes =
+            watch_configuration(api.clone(), &self.config.configuration).default_backoff();
         let mut changes = pin!(changes);
 
         let mut failures = 0;
@@ -244,6 +248,28 @@ impl PublishError {
     fn is_conflict(&self) -> bool {
         matches!(self, Self::Call(error) if error.is_conflict())
     }
+}
+
+/// Yields each version of the configuration, or `None` if it does not exist. kube's `watch_object`
+/// is not used, because its timeout cannot be set.
+fn watch_configuration(
+    api: Api<MutatingWebhookConfiguration>,
+    name: &str,
+) -> impl Stream<Item = watcher::Result<Option<MutatingWebhookConfiguration>>> + use<> {
+    let config = watcher::Config::default()
+        .fields(&format!("metadata.name={name}"))
+        .timeout(WATCH_SECONDS);
+
+    let mut current = None;
+    watcher(api, config).try_filter_map(move |event| {
+        let is_listing = matches!(event, Event::Init | Event::InitApply(_));
+        match event {
+            Event::Init | Event::Delete(_) => current = None,
+            Event::InitApply(object) | Event::Apply(object) => current = Some(object),
+            Event::InitDone => {}
+        }
+        std::future::ready(Ok((!is_listing).then(|| current.clone())))
+    })
 }
 
 fn report_watch_error(concern: &HealthConcern, error: &watcher::Error) {

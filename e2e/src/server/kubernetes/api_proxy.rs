@@ -1,6 +1,9 @@
 //! A proxy in front of the API server that counts requests, and can fail or withhold them.
 
-use std::{collections::BTreeMap, sync::Arc};
+use std::{
+    collections::{BTreeMap, BTreeSet},
+    sync::Arc,
+};
 
 use http_body_util::{BodyExt, Full, combinators::BoxBody};
 use hyper::{
@@ -54,6 +57,7 @@ struct ProxyContext {
 struct ApiProxyState {
     injected_error: Option<InjectedError>,
     counts: BTreeMap<String, u32>,
+    read_paths: BTreeSet<String>,
     /// The resource whose writes are withheld.
     withheld_resource: Option<&'static str>,
     withheld: Vec<Request<Vec<u8>>>,
@@ -101,6 +105,11 @@ impl ApiProxy {
         }
     }
 
+    /// The port on 127.0.0.1 that clients connect to.
+    pub fn port(&self) -> u16 {
+        self.port
+    }
+
     /// The URL that clients connect to.
     pub fn url(&self) -> String {
         format!("https://127.0.0.1:{}", self.port)
@@ -125,6 +134,11 @@ impl ApiProxy {
     /// Returns the number of requests per method since the last call. Watches count as `WATCH`.
     pub fn take_counts(&self) -> BTreeMap<String, u32> {
         std::mem::take(&mut self.shared.state().counts)
+    }
+
+    /// Returns the paths of all `GET` requests since the last call, except those of watches.
+    pub fn take_read_paths(&self) -> BTreeSet<String> {
+        std::mem::take(&mut self.shared.state().read_paths)
     }
 }
 
@@ -193,6 +207,9 @@ async fn handle_request(
     let (error, withheld_resource) = {
         let mut state = shared.state();
         *state.counts.entry(method.to_owned()).or_default() += 1;
+        if method == "GET" {
+            state.read_paths.insert(request.uri().path().to_owned());
+        }
         (state.injected_error, state.withheld_resource)
     };
 

@@ -270,14 +270,15 @@ async fn a_refused_write_is_reported_and_retried_with_backoff() {
     with_publisher(|harness, mut handle, readiness| async move {
         let a = harness.replica_ca("a", 9_000);
         harness.sleep_secs(1).await;
-        harness.api.set_behavior(ApiBehavior::Rejects(403));
+        // The watch has another path, and keeps working.
+        harness.api.reject_path_prefix(CONFIGURATION_PATH, 403);
 
         assert_not_published(120, &mut handle, &a).await;
         assert!(concerns(&readiness).contains("failed to publish the CA: "));
         let attempts = harness.api.take_writes().len();
         assert!((5..=60).contains(&attempts), "{attempts} tries");
 
-        harness.api.set_behavior(ApiBehavior::Normal);
+        harness.api.accept_all_paths();
         publish_within(31, &mut handle, &[&a]).await;
         assert!(!concerns(&readiness).contains("failed to publish"));
     })
