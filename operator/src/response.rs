@@ -156,7 +156,7 @@ pub(crate) struct MetadataFields<L = Unused, A = Unused, O = Unused, F = Unused>
     uid: Option<String>,
     resource_version: Option<String>,
     generation: Option<i64>,
-    deletion_timestamp: Option<Time>,
+    deletion_timestamp: Option<String>,
     pub(crate) labels: Option<L>,
     pub(crate) annotations: Option<A>,
     pub(crate) owner_references: Option<O>,
@@ -175,10 +175,17 @@ impl<L, A, O, F> MetadataFields<L, A, O, F> {
             uid: self.uid,
             resource_version: self.resource_version,
             generation: self.generation,
-            deletion_timestamp: self.deletion_timestamp,
+            deletion_timestamp: self.deletion_timestamp.as_deref().map(parse_deletion_time),
             ..ObjectMeta::default()
         }
     }
+}
+
+/// Parses a `deletionTimestamp`. An invalid one becomes the Unix epoch, and so still means deleted.
+///
+/// On Kubernetes 1.30, a pod's editor can cause a negative year with a grace period that overflows.
+fn parse_deletion_time(text: &str) -> Time {
+    Time(text.parse().unwrap_or_default())
 }
 
 /// Parses metadata as [`MetadataFields::into_identity`] returns it.

@@ -12,7 +12,7 @@ use k8s_openapi::{
 };
 use kube::{
     Api,
-    api::{ListParams, Patch},
+    api::{ListParams, ObjectList, ObjectMeta, Patch},
     runtime::{
         WatchStreamExt as _,
         watcher::{self, Event, watcher},
@@ -21,6 +21,7 @@ use kube::{
 use pawl_kit::{admin::HealthConcern, clock::Clock};
 use rand::RngExt as _;
 use rustls::pki_types::CertificateDer;
+use serde::Deserialize;
 use serde_json::json;
 use tokio::sync::watch;
 
@@ -30,6 +31,7 @@ use super::{
 };
 use crate::{
     api::{CallError, call, patch_params},
+    response,
     watch::WATCH_SECONDS,
 };
 
@@ -225,9 +227,20 @@ impl CaPublisher {
 
     /// Lists the names of the pods in the operator's namespace.
     async fn list_pod_names(&self) -> Result<BTreeSet<String>, CallError> {
-        let pods: Api<Pod> = Api::namespaced(self.config.client.clone(), &self.config.namespace);
-        let list = call(pods.list_metadata(&ListParams::default())).await?;
-        Ok(list.items.iter().map(kube::ResourceExt::name_any).collect())
+        #[derive(Clone, Deserialize)]
+        struct PodIdentity {
+            #[serde(deserialize_with = "response::identity_only")]
+            metadata: ObjectMeta,
+        }
+
+        let pods = response::requests::<Pod>(Some(&self.config.namespace));
+        let request = pods.list_metadata(&ListParams::default());
+        let list: ObjectList<PodIdentity> =
+            call(response::read(&self.config.client, request)).await?;
+        Ok(list
+            .into_iter()
+            .filter_map(|pod| pod.metadata.name)
+            .collect())
     }
 }
 

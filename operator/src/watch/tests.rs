@@ -74,6 +74,7 @@ async fn a_watch_resumes_after_errors_and_lists_again_when_its_version_is_gone()
 async fn no_object_of_a_tenant_stops_the_watch() {
     let mut hostile = pod("hostile", "2");
     hostile["metadata"]["managedFields"] = json!([{"fieldsV1": {"f:~": {}}}]);
+    hostile["metadata"]["deletionTimestamp"] = json!("-0019-03-04T05:06:07Z");
     let list = |items: Value| json!({"metadata": {"resourceVersion": "1"}, "items": items});
 
     let batches = changes_for(vec![

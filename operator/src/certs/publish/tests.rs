@@ -139,6 +139,24 @@ async fn cas_of_other_replicas_are_kept_if_pods_cannot_be_listed() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn an_invalid_deletion_timestamp_does_not_fail_the_list_of_pods() {
+    with_publisher(|harness, mut handle, _| async move {
+        let pod = json!({"metadata": {"deletionTimestamp": "-0019-03-04T05:06:07Z"}});
+        harness
+            .api
+            .put("/api/v1/namespaces/pawl-system/pods/other", pod);
+        let a = harness.replica_ca("a", 600);
+        let b = harness.replica_ca("b", 600);
+        harness.api.delete("/api/v1/namespaces/pawl-system/pods/b");
+        harness.set_bundles(&[&b]);
+
+        publish_within(1, &mut handle, &[&a]).await;
+        assert_eq!(harness.bundle(0), [a]);
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
 async fn publishing_succeeds_when_the_watch_shows_the_change() {
     with_publisher(|harness, mut handle, _| async move {
         let a = harness.replica_ca("a", 600);
