@@ -189,7 +189,8 @@ fn pooler_finding(mode: PostgresMode) -> Finding {
         PostgresMode::Advisory => Finding::fatal(
             status_reasons::POOLER_DETECTED,
             "detected a connection pooler (such as PgBouncer), which does not support session \
-             locks: connect to the server directly, or use mode: Row",
+             locks: connect to the server directly, or use mode: Row with the pooler in \
+             transaction mode",
         ),
         PostgresMode::Row => Finding::warning(
             status_reasons::POOLER_DETECTED,

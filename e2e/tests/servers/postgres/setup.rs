@@ -43,6 +43,7 @@ async fn a_pooler_is_detected_and_only_row_mode_works_through_it() {
             (error.category(), error.outcome()),
             (ErrorCategory::Unsafe, CallOutcome::NotApplied)
         );
+        assert!(error.to_string().contains("in transaction mode"), "{error}");
         drop(sidecar);
 
         let sidecar = open_backend(config_at(&pooler.url(), PostgresMode::Row));
