@@ -40,14 +40,32 @@ impl PgBouncer {
     /// # Panics
     /// See [`Self::start`].
     pub fn start_through(server_port: u16, pool_mode: &str, pool_size: u32) -> Self {
+        Self::launch(server_port, pool_mode, pool_size, "any")
+    }
+
+    /// Starts a pooler that admits only the user `app` with the password `secret`. `auth_type` is
+    /// `md5` or `scram-sha-256`.
+    ///
+    /// # Panics
+    /// See [`Self::start`].
+    pub fn start_with_login(server: &PostgresServer, auth_type: &str) -> Self {
+        Self::launch(server.port(), "transaction", 2, auth_type)
+    }
+
+    fn launch(server_port: u16, pool_mode: &str, pool_size: u32, auth_type: &str) -> Self {
         let port = free_port();
         let dir = create_temp_dir();
+
+        let auth_file = dir.path().join("users.txt");
+        fs::write(&auth_file, "\"app\" \"secret\"\n").expect("the users can be written");
+        let auth_file = auth_file.display();
 
         let config_file = dir.path().join("pgbouncer.ini");
         let config = format!(
             "[databases]\npostgres = host=127.0.0.1 port={server_port} dbname=postgres user=postgres\n\
              [pgbouncer]\nlisten_addr = 127.0.0.1\nlisten_port = {port}\nunix_socket_dir =\n\
-             auth_type = any\npool_mode = {pool_mode}\ndefault_pool_size = {pool_size}\n\
+             auth_type = {auth_type}\nauth_file = {auth_file}\n\
+             pool_mode = {pool_mode}\ndefault_pool_size = {pool_size}\n\
              max_client_conn = 500\nserver_login_retry = 1\n"
         );
         fs::write(&config_file, config).expect("the settings can be written");

@@ -69,6 +69,23 @@ async fn a_pooler_is_detected_and_only_row_mode_works_through_it() {
     assert!(leaked.is_empty(), "{leaked:?}");
 }
 
+#[tokio::test]
+async fn a_wrong_password_behind_a_pooler_is_a_refused_login() {
+    let server = PostgresServer::start(PostgresOptions::default());
+    for auth_type in ["md5", "scram-sha-256"] {
+        let pooler = PgBouncer::start_with_login(&server, auth_type);
+        let config = config_at(&pooler.url(), PostgresMode::Row);
+
+        for user in ["app", "unknown"] {
+            let wrong = as_user(config.clone(), user, "wrong");
+            let error = expect_acquire_error(wrong, ErrorCategory::Connection).await;
+            assert_eq!(error.reason(), Some("AuthFailed"), "{error}");
+            assert!(error.to_string().contains("rejected the user"), "{error}");
+        }
+        assert_locking_works(as_user(config, "app", "secret")).await;
+    }
+}
+
 /// A role may default to repeatable read, which a sidecar cannot change behind a pooler. Calls then
 /// have to be retried more often, but mutual exclusion still holds.
 #[tokio::test]
