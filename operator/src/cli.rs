@@ -39,7 +39,8 @@ Signals:
 
 Exit codes:
   0   clean shutdown
-  1   a task failed, an address could not be bound, or the API server is unreachable
+  1   a task failed, an address could not be bound, the API server is unreachable,
+      or a second signal or a drain timeout forced the exit
   64  invalid configuration";
 
 /// Injects the lock sidecar into pods, delivers LockPolicies to the sidecars, and writes the

@@ -59,7 +59,8 @@ Signals:
 
 Exit codes:
   0   drained, or --check found no problems
-  1   a task failed, an address could not be bound, or --check found a problem
+  1   a task failed, an address could not be bound, --check found a problem,
+      or a second signal or a drain timeout forced the exit
   64  invalid configuration
   70  the event loop stalled for 30 s; no locks were released";
 
