@@ -15,6 +15,8 @@ use crate::{harness::wait_for, sidecar::SidecarProcess};
 const CALLERS_PER_REPLICA: usize = 2;
 /// How long a caller waits between a response and its next payment.
 const PAYMENT_INTERVAL: Duration = Duration::from_millis(200);
+/// In a new epoch, the token of a key's hold skips at least this far ahead (`epoch_skip` in SQL).
+const EPOCH_SKIP: u64 = 65_536;
 
 /// The lease of an acknowledged payment. Its times are microseconds on the boot clock.
 #[derive(Debug, Deserialize)]
@@ -23,6 +25,12 @@ struct PaymentLease {
     held_from: u64,
     held_until: u64,
     fencing_token: u64,
+}
+
+impl PaymentLease {
+    fn hold_token(&self) -> u64 {
+        self.fencing_token / u64::from(LEASES_PER_HOLD)
+    }
 }
 
 /// The bank's replicas, with callers that keep paying from one account.
@@ -40,8 +48,9 @@ pub struct LoadedBank {
 pub struct BankReport {
     /// The longest time without a payment.
     pub outage: Duration,
-    /// The longest time in which at most one hold made its first payment. Unlike the `outage`, it
-    /// covers a whole recovery pause, during which a surviving hold still serves its local waiters.
+    /// The time without new holds before the first hold of a new epoch, or zero if no epoch began.
+    /// Unlike the `outage`, it covers a whole recovery pause, during which a surviving hold still
+    /// serves its local waiters.
     pub time_without_new_holds: Duration,
     /// The number of acknowledged payments that the ledger lacks.
     pub missing_payments: usize,
@@ -118,19 +127,51 @@ impl LoadedBank {
         let is_missing = |lease: &&PaymentLease| !booked.contains(&lease.fencing_token.to_string());
         let missing_payments = leases.iter().filter(is_missing).count();
 
-        let outage = longest_gap(&leases, 1);
-        leases.dedup_by_key(|lease| lease.fencing_token / u64::from(LEASES_PER_HOLD));
         BankReport {
-            outage,
-            time_without_new_holds: longest_gap(&leases, 2),
+            outage: longest_gap(&leases),
+            time_without_new_holds: time_without_new_holds(leases),
             missing_payments,
         }
     }
 }
 
-/// Returns the longest time from the start of a lease to the start of the `distance`-th after it.
-fn longest_gap(leases: &[PaymentLease], distance: usize) -> Duration {
-    let pairs = leases.iter().zip(leases.iter().skip(distance));
-    let gaps = pairs.map(|(earlier, later)| later.held_from - earlier.held_from);
+/// Returns the longest time from the start of a lease to the start of the next.
+fn longest_gap(leases: &[PaymentLease]) -> Duration {
+    let pairs = leases.array_windows();
+    let gaps = pairs.map(|[earlier, later]| later.held_from - earlier.held_from);
     Duration::from_micros(gaps.max().unwrap_or(0))
+}
+
+/// Computes [`BankReport::time_without_new_holds`]. It skips the last hold of the old epoch, which
+/// may have made its first payment during the pause.
+fn time_without_new_holds(mut leases: Vec<PaymentLease>) -> Duration {
+    leases.dedup_by_key(|lease| lease.hold_token());
+
+    for [earlier, skipped, next] in leases.array_windows() {
+        if next.hold_token() >= skipped.hold_token() + EPOCH_SKIP {
+            return Duration::from_micros(next.held_from - earlier.held_from);
+        }
+    }
+    Duration::ZERO
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The server crashes just after second 1, and pauses for 10 s. One payment is made meanwhile.
+    #[test]
+    fn only_a_hold_from_before_the_crash_may_pay_during_the_pause() {
+        let lease = |(second, hold_token): (u64, u64)| PaymentLease {
+            held_from: second * 1_000_000,
+            held_until: second * 1_000_000,
+            fencing_token: hold_token * u64::from(LEASES_PER_HOLD),
+        };
+
+        for (hold_token, expected_seconds) in [(3, 11), (72_000, 2)] {
+            let leases = [(0, 1), (1, 2), (2, hold_token), (12, 72_001)].map(lease);
+            let time = time_without_new_holds(leases.into());
+            assert_eq!(time.as_secs(), expected_seconds);
+        }
+    }
 }
