@@ -19,7 +19,7 @@ async fn run_to_completion(
         .expect("the tasks finish within half a minute")
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn every_clone_of_a_signal_is_notified_even_a_later_one() {
     let drain = Drain::new();
     let signal = drain.signal();
@@ -38,7 +38,7 @@ async fn every_clone_of_a_signal_is_notified_even_a_later_one() {
     signal.forced().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_drain_that_was_dropped_counts_as_begun_but_not_as_forced() {
     let signal = Drain::new().signal();
     signal.draining().await;
@@ -46,7 +46,7 @@ async fn a_drain_that_was_dropped_counts_as_begun_but_not_as_forced() {
     assert!(forced.is_err());
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_clean_drain_returns_ok() {
     let drain = Drain::new();
     let mut tasks = TaskSet::new();
@@ -64,7 +64,7 @@ async fn a_clean_drain_returns_ok() {
     run_to_completion(tasks, &drain, LONG_GRACE).await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_essential_task_that_exits_drains_the_others_and_fails() {
     let drain = Drain::new();
     let signal = drain.signal();
@@ -88,7 +88,7 @@ async fn an_essential_task_that_exits_drains_the_others_and_fails() {
         .expect("the other task was drained before run returned");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn errors_and_panics_are_reported_with_the_name_of_the_task() {
     let drain = Drain::new();
     let mut tasks = TaskSet::new();
@@ -118,7 +118,7 @@ const fn always_false() -> bool {
     false
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn tasks_that_exceed_the_grace_period_are_aborted_and_named() {
     let drain = Drain::new();
     drain.start();
@@ -184,7 +184,7 @@ async fn two_signals() {
     );
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn the_drain_does_not_wait_for_auxiliary_tasks() {
     let drain = Drain::new();
     let stop = drain.signal();
