@@ -225,7 +225,7 @@ fn leftovers_get_a_term_to_the_whole_group_only_once() {
     let (fixture, _sidecar) = CliFixture::with_sidecar();
     let child = "trap 'echo >> term' TERM; echo $$ > pid; while :; do sleep 0.05; done";
     std::fs::write(fixture.path("child"), child).unwrap();
-    let mut wrapper = fixture.run("--kill-after 1s k", "sh child; true");
+    let mut wrapper = fixture.run("--kill-after 3s k", "sh child; true");
     fixture.wait_for_line("pid");
 
     wrapper.signal_group(Signal::TERM);

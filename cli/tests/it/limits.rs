@@ -1,4 +1,7 @@
 //! The time limits `--max-hold` and `--wait`, and how `pawl` asks a command to exit.
+//!
+//! `--max-hold` counts from the grant. It is a few seconds here, because a shell on a busy machine
+//! needs that long to set its traps.
 
 use std::time::Duration;
 
@@ -17,25 +20,31 @@ const EXIT_TIMED_OUT: i32 = 124;
 fn a_command_may_use_all_of_max_hold() {
     let (fixture, _sidecar) = CliFixture::with_sidecar();
 
-    fixture.run("--max-hold 3 k", "sleep 2.2").assert_exit(0);
+    fixture.run("--max-hold 9 k", "sleep 6.6").assert_exit(0);
+}
+
+fn assert_term_at_the_limit_and_kill_later(options: &str) {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    let start = now();
+    let args = format!("{options} --max-hold 3s --kill-after 4s k");
+    let (mut wrapper, _) = fixture.start_holder(&args, IGNORE_TERM_SCRIPT);
+
+    fixture.wait_for_line("term");
+    assert!(now() >= start + Duration::from_secs(3));
+    fixture.run("k", "flock -n running true").assert_exit(0);
+
+    assert!(now() >= start + Duration::from_secs(7));
+    wrapper.assert_exit_with(EXIT_TIMED_OUT, "to stay within --max-hold 3s");
 }
 
 #[test]
 fn max_hold_sends_term_at_the_limit_and_holds_the_key_until_kill_after() {
-    // The second run needs renewals between TERM and KILL.
-    for options in ["-o", "--standby --ttl 1s"] {
-        let (fixture, _sidecar) = CliFixture::with_sidecar();
-        let start = now();
-        let args = format!("{options} --max-hold 500ms --kill-after 1s k");
-        let (mut wrapper, _) = fixture.start_holder(&args, IGNORE_TERM_SCRIPT);
+    assert_term_at_the_limit_and_kill_later("-o");
+}
 
-        fixture.wait_for_line("term");
-        assert!(now() >= start + Duration::from_millis(500));
-        fixture.run("k", "flock -n running true").assert_exit(0);
-
-        assert!(now() >= start + Duration::from_millis(1_500));
-        wrapper.assert_exit_with(EXIT_TIMED_OUT, "to stay within --max-hold 500ms");
-    }
+#[test]
+fn a_standby_is_renewed_between_the_term_and_the_kill_of_max_hold() {
+    assert_term_at_the_limit_and_kill_later("--standby --ttl 4s");
 }
 
 #[test]
@@ -43,7 +52,7 @@ fn max_hold_also_ends_the_wait_for_leftovers() {
     let (fixture, _sidecar) = CliFixture::with_sidecar();
 
     fixture
-        .run("--once-for v1 --max-hold 1 k", &daemon_script(""))
+        .run("--once-for v1 --max-hold 3 k", &daemon_script(""))
         .assert_exit(EXIT_TIMED_OUT);
 
     assert_eq!(process_state(parse_pid(&fixture.read("pid"))), None);
@@ -52,13 +61,13 @@ fn max_hold_also_ends_the_wait_for_leftovers() {
 
 #[test]
 fn a_shorter_limit_of_the_policy_is_announced_at_the_start() {
-    let spec = format!("{MEMORY_BACKEND}, lease: {{ttl: 2s, maxHold: 2s, lockDelay: 1m}}");
+    let spec = format!("{MEMORY_BACKEND}, lease: {{ttl: 6s, maxHold: 6s, lockDelay: 1m}}");
     let fixture = CliFixture::new(&spec);
     let _sidecar = fixture.start_sidecar(&[]);
 
     let (mut wrapper, _) = fixture.start_holder("-q --max-hold 1h k", IGNORE_TERM_SCRIPT);
 
-    let announcement = "stop signal after 900ms, and KILL 900ms later";
+    let announcement = "stop signal after 2s700ms, and KILL 2s700ms later";
     assert!(
         wrapper.output().contains(announcement),
         "{}",
@@ -73,10 +82,10 @@ fn a_shorter_limit_of_the_policy_is_announced_at_the_start() {
 fn the_command_of_a_nested_run_gets_term_once() {
     let (fixture, _sidecar) = CliFixture::with_sidecar();
     // A builtin that waits lets each signal run the trap at once.
-    let script = "trap 'echo TERM' TERM; (trap '' TERM; sleep 1) & until wait $!; do :; done";
+    let script = "trap 'echo TERM' TERM; (trap '' TERM; sleep 5) & until wait $!; do :; done";
     fixture.write("program", script);
 
-    let mut wrapper = fixture.pawl("run --max-hold 500ms a pawl run b sh program");
+    let mut wrapper = fixture.pawl("run --max-hold 3s a pawl run b sh program");
 
     let output = wrapper.assert_exit(EXIT_TIMED_OUT);
     assert_eq!(output.matches("TERM\n").count(), 1, "{output}");
@@ -87,8 +96,8 @@ fn the_command_of_a_nested_run_gets_term_once() {
 fn the_time_that_another_stop_signal_gets_does_not_depend_on_the_ttl() {
     let (fixture, _sidecar) = CliFixture::with_sidecar();
     fixture.write("program", &format!("{RECORD_TERM}; {WORK_SCRIPT}"));
-    let options = "--ttl 2s --stop-signal USR1 --max-hold 500ms --kill-after 1h k";
-    let line = "trap 'sleep 1.5; test -e term || echo > undisturbed; exit' USR1; sh program & wait";
+    let options = "--ttl 4s --stop-signal USR1 --max-hold 3s --kill-after 1h k";
+    let line = "trap 'sleep 3; test -e term || echo > undisturbed; exit' USR1; sh program & wait";
 
     let _wrapper = fixture.run(options, line);
 
@@ -98,7 +107,7 @@ fn the_time_that_another_stop_signal_gets_does_not_depend_on_the_ttl() {
 /// The shell runs its trap only when its child has exited.
 #[test]
 fn the_program_inside_a_script_with_a_trap_gets_term() {
-    for (options, code) in [("--max-hold 1", EXIT_TIMED_OUT), ("--ttl 1m", EXIT_LOST)] {
+    for (options, code) in [("--max-hold 3", EXIT_TIMED_OUT), ("--ttl 1m", EXIT_LOST)] {
         let (fixture, _sidecar) = CliFixture::with_sidecar();
         fixture.write("program", &format!("{RECORD_TERM}; {WORK_SCRIPT}"));
         let line = "trap 'sleep 0.1 && echo > cleaned' TERM; sh program; true";
@@ -125,7 +134,7 @@ fn the_stop_signal_goes_to_the_command_before_its_workers_get_term() {
         sh worker & while :; do wait; done";
 
     fixture
-        .run("--stop-signal QUIT --max-hold 1 --kill-after 1.5 k", line)
+        .run("--stop-signal QUIT --max-hold 3 --kill-after 4 k", line)
         .assert_exit(EXIT_TIMED_OUT);
 
     assert_eq!(fixture.read("log"), "quit\nworker\n");

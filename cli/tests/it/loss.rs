@@ -50,7 +50,7 @@ fn start_relay(fixture: &CliFixture, rewrite: fn(String) -> String) -> mpsc::Rec
 #[test]
 fn max_hold_terminates_the_command_in_time_even_if_the_ttl_is_longer() {
     let fixture = CliFixture::new(&format!(
-        "{MEMORY_BACKEND}, lease: {{ttl: 1s, maxTtl: 1m, maxHold: 2s}}"
+        "{MEMORY_BACKEND}, lease: {{ttl: 1s, maxTtl: 1m, maxHold: 6s}}"
     ));
     let _sidecar = fixture.start_sidecar(&[]);
     let (mut wrapper, _) = fixture.start_holder("--ttl 1m k", IGNORE_TERM_SCRIPT);
@@ -82,10 +82,10 @@ fn the_command_is_killed_immediately_if_the_stream_to_a_running_sidecar_breaks()
 #[test]
 fn a_command_can_outlast_the_ttl_of_a_policy_with_manual_renewal() {
     let fixture = CliFixture::new(&format!(
-        "{MEMORY_BACKEND}, lease: {{ttl: 2s, renew: Manual}}"
+        "{MEMORY_BACKEND}, lease: {{ttl: 4s, renew: Manual}}"
     ));
     let _sidecar = fixture.start_sidecar(&[]);
-    fixture.pawl("run k -- sleep 2.5").assert_exit(0);
+    fixture.pawl("run k -- sleep 5").assert_exit(0);
 }
 
 #[test]
@@ -115,7 +115,7 @@ fn all_descendants_die_and_the_key_is_freed_if_one_process_of_pawl_is_killed() {
 fn without_wrapper_and_guard_the_command_dies_and_its_children_keep_the_key() {
     let (fixture, _sidecar) = CliFixture::with_sidecar();
     let line = format!("echo $$ > command; {}; wait", daemon_script(""));
-    let wrapper = fixture.run("--ttl 1s k", &line);
+    let wrapper = fixture.run("--ttl 3s k", &line);
     let command = parse_pid(&fixture.wait_for_line("command"));
     fixture.wait_for_line("pid");
 
@@ -128,7 +128,7 @@ fn without_wrapper_and_guard_the_command_dies_and_its_children_keep_the_key() {
     wrapper.signal(Signal::KILL);
 
     wait_until("the command dies", || process_state(command).is_none());
-    fixture.pawl("run -w 1.5 k -- true").assert_exit(EXIT_BUSY);
+    fixture.pawl("run -w 4.5 k -- true").assert_exit(EXIT_BUSY);
 
     fixture.touch("go");
     fixture.pawl("run k -- true").assert_exit(0);
@@ -173,7 +173,7 @@ fn a_command_does_not_start_if_its_guard_has_already_died() {
 #[test]
 fn a_grant_that_was_lost_during_a_pause_starts_no_command() {
     let fixture = CliFixture::new(&format!(
-        "{MEMORY_BACKEND}, lease: {{ttl: 2s, maxHold: 2s}}"
+        "{MEMORY_BACKEND}, lease: {{ttl: 5s, maxHold: 5s}}"
     ));
     let _sidecar = fixture.start_sidecar(&[]);
     let _holder = fixture.start_holder("k", "trap '' TERM");

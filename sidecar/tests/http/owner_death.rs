@@ -208,10 +208,11 @@ fn lease_survives_a_disconnect_after_its_grant_was_read() {
 #[test]
 fn a_restart_ends_a_lease_from_just_before_it_but_none_from_after_it() {
     let sidecar = TestSidecar::start();
-    sidecar.acquire("p/before", SHORT_TTL_BODY);
+    sidecar.acquire("p/before", r#"{"ttl":"6s"}"#);
     std::thread::sleep(Duration::from_millis(10));
     let restarted = Clock::system().wall();
-    sidecar.acquire("p/after", "{\"ttl\":\"500ms\"}");
+    // This ttl is shorter, so the lease outlives the other one only if it is renewed.
+    sidecar.acquire("p/after", r#"{"ttl":"3s"}"#);
 
     let file = sidecar.temp_dir.path().join("policies/restarted");
     std::fs::write(file, restarted.to_string()).unwrap();

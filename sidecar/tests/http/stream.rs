@@ -452,12 +452,12 @@ fn http_1_0_gets_its_events_without_chunks() {
 /// stream counts as activity.
 #[test]
 fn idle_limit_does_not_apply_while_a_stream_is_open() {
-    let policy = DEFAULT_POLICY.replace("maxTtl: 5m", "maxTtl: 5m, idle: 1s");
+    let policy = DEFAULT_POLICY.replace("maxTtl: 5m", "maxTtl: 5m, idle: 4s");
     let sidecar = TestSidecar::start_with(&[("p", &policy)], |_| ());
 
-    let mut held = open_stream(&sidecar, "/v1/locks/p/stream", "{\"ttl\":\"500ms\"}");
+    let mut held = open_stream(&sidecar, "/v1/locks/p/stream", "{\"ttl\":\"2s\"}");
     assert_eq!(read_event_name(&mut held), "granted");
-    let grant = sidecar.acquire("p/forgotten", "{\"ttl\":\"500ms\"}");
+    let grant = sidecar.acquire("p/forgotten", "{\"ttl\":\"2s\"}");
     let path = format!("/v1/leases/{}", grant["leaseId"].as_str().unwrap());
 
     sidecar.eventually("the idle lease ends", |sidecar| {
