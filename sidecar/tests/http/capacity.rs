@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use pawl_fixtures::cli::eventually;
 use pawl_fixtures::sidecar::{
     DEFAULT_POLICY, TestSidecar,
     raw::{RawConnection, format_request},
@@ -214,8 +215,17 @@ fn connections_beyond_the_file_limit_are_refused_until_there_is_room() {
     let mut refused = 0;
     for _ in 0..100 {
         let mut connection = sidecar.connect();
-        if connection.try_send(&wait_request) && connection.is_silent_for(Duration::from_millis(30))
-        {
+        connection.try_send(&wait_request);
+
+        let is_queued = eventually("the caller is queued or refused", || {
+            let key = sidecar.call("GET", "/v1/locks/p/k", "").json();
+            if key["waiters"] == waiting.len() + 1 {
+                return Some(true);
+            }
+            let is_refused = !connection.is_silent_for(Duration::from_millis(1));
+            is_refused.then_some(false)
+        });
+        if is_queued {
             waiting.push(connection);
         } else {
             refused += 1;
