@@ -116,10 +116,7 @@ pub async fn run(options: &LoadOptions, stop: &CancellationToken) -> Result<(), 
     ));
 
     let started_at = clock::now();
-    let schedule = (0..planned).map(|index| {
-        let first_of_burst = index - index % options.burst;
-        started_at + Duration::from_secs(first_of_burst.into()) / rate
-    });
+    let schedule = (0..planned).map(|index| started_at + due_after(options, index));
     let burst = |user| std::iter::repeat_n(user, options.burst as usize);
     let accounts = users.iter().cycle().flat_map(burst);
     let targets = clients.iter().cycle().zip(accounts);
@@ -202,6 +199,12 @@ fn planned_operations(options: &LoadOptions) -> Result<u32, CommandError> {
              {planned}"
         ))),
     }
+}
+
+/// Returns the time from the start of the run until the operation with this index is due.
+fn due_after(options: &LoadOptions, index: u32) -> Duration {
+    let first_of_burst = index - index % options.burst;
+    Duration::from_secs(first_of_burst.into()) / options.rate
 }
 
 /// Opens the accounts with enough money for `planned` operations, and returns their user ids.
@@ -359,6 +362,17 @@ mod tests {
             1
         );
         assert!(planned_operations(&options(1, Duration::from_millis(10))).is_err());
+    }
+
+    #[test]
+    fn operations_are_due_at_the_configured_rate() {
+        let mut options = options(40, Duration::from_secs(2));
+
+        for (burst, expected) in [(1, [0, 25, 50, 75, 1975]), (2, [0, 0, 50, 50, 1950])] {
+            options.burst = burst;
+            let millis = [0, 1, 2, 3, 79].map(|index| due_after(&options, index).as_millis());
+            assert_eq!(millis, expected);
+        }
     }
 
     #[test]
