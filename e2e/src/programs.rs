@@ -2,10 +2,12 @@
 
 use std::{
     env::{split_paths, var_os},
-    path::{Path, PathBuf},
+    path::PathBuf,
 };
 
 pub use pawl_fixtures::programs::find_built;
+
+use crate::chart::repo_root;
 
 /// The environment variable that overrides [`DEFAULT_KUBERNETES_DIR`].
 const KUBERNETES_DIR_ENV: &str = "PAWL_KUBERNETES";
@@ -15,8 +17,7 @@ const DEFAULT_KUBERNETES_DIR: &str = "target/programs/kubernetes/bin";
 
 /// The directory that contains the Kubernetes binaries, helm and coredns.
 pub fn kubernetes_dir() -> PathBuf {
-    let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
-    root.join(
+    repo_root().join(
         var_os(KUBERNETES_DIR_ENV).map_or_else(|| DEFAULT_KUBERNETES_DIR.into(), PathBuf::from),
     )
 }
@@ -38,7 +39,7 @@ pub fn find_other(name: &str) -> Option<PathBuf> {
 /// `PATH`, `/usr/sbin` and `/sbin`, in that order.
 pub fn find(name: &str) -> Option<PathBuf> {
     let bucket_dirs = ["buckets/bin", "azurite/node_modules/.bin"]
-        .map(|dir| kubernetes_dir().join("../..").join(dir));
+        .map(|dir| repo_root().join("target/programs").join(dir));
     let search_path = var_os("PATH").unwrap_or_default();
     let system_dirs = ["/usr/sbin", "/sbin"].map(PathBuf::from);
 
