@@ -4,5 +4,10 @@ scenario_tests!("bucket":
     forced_exits::a_second_signal_frees_no_key,
     permits::permits_conform,
     edits::edits_cost_no_lease_and_refuse_no_acquire,
-    private_sidecars::twenty_concurrent_runs_exclude_each_other_and_leave_nothing,
 );
+
+mod alone {
+    scenario_tests!("bucket":
+        private_sidecars::twenty_concurrent_runs_exclude_each_other_and_leave_nothing,
+    );
+}

@@ -12,5 +12,10 @@ shared_key_tests!("etcd");
 scenario_tests!("etcd":
     permits::permits_conform,
     edits::edits_cost_no_lease_and_refuse_no_acquire,
-    private_sidecars::twenty_concurrent_runs_exclude_each_other_and_leave_nothing,
 );
+
+mod alone {
+    scenario_tests!("etcd":
+        private_sidecars::twenty_concurrent_runs_exclude_each_other_and_leave_nothing,
+    );
+}

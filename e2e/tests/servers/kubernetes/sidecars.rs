@@ -3,5 +3,10 @@
 scenario_tests!("kubernetes":
     forced_exits::a_second_signal_frees_no_key,
     permits::permits_conform,
-    private_sidecars::twenty_concurrent_runs_exclude_each_other_and_leave_nothing,
 );
+
+mod alone {
+    scenario_tests!("kubernetes":
+        private_sidecars::twenty_concurrent_runs_exclude_each_other_and_leave_nothing,
+    );
+}

@@ -11,8 +11,13 @@ mod advisory {
 
     scenario_tests!("advisory":
         edits::edits_cost_no_lease_and_refuse_no_acquire,
-        private_sidecars::twenty_concurrent_runs_exclude_each_other_and_leave_nothing,
     );
+
+    mod alone {
+        scenario_tests!("advisory":
+            private_sidecars::twenty_concurrent_runs_exclude_each_other_and_leave_nothing,
+        );
+    }
 
     #[tokio::test]
     #[ignore = "waits for a minute"]
@@ -27,6 +32,11 @@ mod row {
     scenario_tests!("row":
         edits::edits_cost_no_lease_and_refuse_no_acquire,
         permits::permits_conform,
-        private_sidecars::twenty_concurrent_runs_exclude_each_other_and_leave_nothing,
     );
+
+    mod alone {
+        scenario_tests!("row":
+            private_sidecars::twenty_concurrent_runs_exclude_each_other_and_leave_nothing,
+        );
+    }
 }

@@ -11,5 +11,10 @@ mod essential {
 
 scenario_tests!("redis":
     edits::edits_cost_no_lease_and_refuse_no_acquire,
-    private_sidecars::twenty_concurrent_runs_exclude_each_other_and_leave_nothing,
 );
+
+mod alone {
+    scenario_tests!("redis":
+        private_sidecars::twenty_concurrent_runs_exclude_each_other_and_leave_nothing,
+    );
+}

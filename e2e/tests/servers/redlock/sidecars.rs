@@ -6,5 +6,10 @@ scenario_tests!("redlock":
     permits::permits_conform,
     shared_keys::sidecars_that_take_turns_retain_nothing,
     edits::edits_cost_no_lease_and_refuse_no_acquire,
-    private_sidecars::twenty_concurrent_runs_exclude_each_other_and_leave_nothing,
 );
+
+mod alone {
+    scenario_tests!("redlock":
+        private_sidecars::twenty_concurrent_runs_exclude_each_other_and_leave_nothing,
+    );
+}

@@ -48,7 +48,8 @@ async fn simultaneous_tries_get_all_permits(sidecars: &[SidecarProcess; 2], back
 
         let numbers: BTreeSet<u64> = grants.iter().map(permit).collect();
         assert!(numbers.into_iter().eq((0..).take(COUNT)), "{grants:?}");
-        assert_eq!(acquire(&sidecars[0], &path, "0s").await.status, 423);
+        let refusal = acquire(&sidecars[0], &path, "0s").await;
+        assert_eq!(refusal.status, 423, "{refusal:?}");
 
         for (caller, grant) in grants.iter().enumerate() {
             release(&sidecars[caller % 2], grant).await;

@@ -5,7 +5,7 @@ use std::{fs, process::Stdio};
 use futures::future::join_all;
 use pawl_e2e::cluster::images::workspace_binary;
 use serde_json::Value;
-use tokio::{process::Command, sync::Mutex};
+use tokio::process::Command;
 
 use super::{
     shared_keys::start_two_sidecars,
@@ -47,11 +47,8 @@ fn count_processes_with(text: &str) -> usize {
         .count()
 }
 
+/// This belongs in an `alone` module, because its sidecars start at once and starve other tests.
 pub(crate) async fn twenty_concurrent_runs_exclude_each_other_and_leave_nothing(backend: &str) {
-    // The servers take turns, because each run has a sidecar and they all start at once.
-    static TURN: Mutex<()> = Mutex::const_new(());
-    let _turn = TURN.lock().await;
-
     // This waits until the server grants locks.
     drop(start_two_sidecars(backend).await);
 

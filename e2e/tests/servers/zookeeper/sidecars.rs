@@ -5,5 +5,10 @@ shared_key_tests!("zookeeper");
 scenario_tests!("zookeeper":
     permits::permits_conform,
     edits::edits_cost_no_lease_and_refuse_no_acquire,
-    private_sidecars::twenty_concurrent_runs_exclude_each_other_and_leave_nothing,
 );
+
+mod alone {
+    scenario_tests!("zookeeper":
+        private_sidecars::twenty_concurrent_runs_exclude_each_other_and_leave_nothing,
+    );
+}
