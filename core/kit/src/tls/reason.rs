@@ -69,6 +69,11 @@ pub fn tls_explanation(reason: &str) -> &'static str {
         "client_certificate_expired" | "client_unknown_ca" | "client_certificate_refused" => {
             "rejected the sidecar's client certificate"
         }
+        // TLS 1.2 has one alert for both causes (RFC 5246, section 7.4.6).
+        "protocol_mismatch" => {
+            "failed the TLS handshake: set tls.clientCertSecretRef if it requires a client \
+             certificate, or check its TLS versions and cipher suites"
+        }
         _ => "cannot be trusted",
     }
 }
