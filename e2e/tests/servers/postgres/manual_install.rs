@@ -30,8 +30,8 @@ fn create_schema(server: &PostgresServer) -> Result<Vec<String>, String> {
     server.try_sql(&code_block(PAGE, "CREATE SCHEMA"))
 }
 
-/// Runs the SQL files with `options` as `PGOPTIONS`. `login` replaces the one on the page. The error
-/// is the output of `psql`.
+/// Runs the SQL files with `options` as `PGOPTIONS`. `login` replaces the one on the page. The
+/// error is the output of `psql`.
 fn run_files(server: &PostgresServer, login: &str, options: &str) -> Result<(), String> {
     let line = code_block(PAGE, "cat tables.sql")
         .replace("schema_owner", login)
@@ -117,7 +117,7 @@ async fn a_schema_that_a_sidecar_created_is_upgraded_by_its_owner_or_a_member() 
     let own_schema = "GRANT CREATE ON DATABASE postgres TO app";
     let shared_schema =
         "GRANT CREATE ON DATABASE postgres TO schema_owner; GRANT schema_owner TO app;
-                         CREATE ROLE migrator LOGIN IN ROLE schema_owner";
+         CREATE ROLE migrator LOGIN IN ROLE schema_owner";
 
     for (setup, login, options) in [
         (own_schema, "app", ""),
