@@ -47,70 +47,6 @@ async fn reacquire(sidecar: &SidecarProcess, key: &str) -> u64 {
     lease.token
 }
 
-/// The API server is paused for longer than the ttl. The holder is notified in time, even though no
-/// socket reports an error. After the server resumes, the next holder gets a larger token.
-#[tokio::test]
-async fn a_paused_server_ends_a_lease_in_time() {
-    let server = KubernetesServer::start();
-    let sidecar = start_sidecar(&server, &server.url(), MIN_TTL).await;
-    let (mut stream, token) = hold_with_stream(&sidecar, "outage").await;
-    next_stream_event(&mut stream, "renewed", TIMEOUT).await;
-
-    let paused = Instant::now();
-    server.pause();
-    next_stream_event(&mut stream, "uncertain", MIN_TTL).await;
-    next_stream_event(&mut stream, "lost", MIN_TTL).await;
-    assert!(
-        paused.elapsed() < MIN_TTL,
-        "the loss was reported after {:?}",
-        paused.elapsed()
-    );
-
-    server.resume();
-    let next = reacquire(&sidecar, "outage").await;
-    assert!(next > token, "{next} after {token}");
-}
-
-/// The API server fails every request for longer than the ttl.
-#[tokio::test]
-async fn a_failing_server_ends_a_lease_in_time() {
-    const LONG_RETRY_AFTER_SECS: u32 = 600;
-    for (status, retry_after) in [
-        (429, Some(1)),
-        (429, Some(LONG_RETRY_AFTER_SECS)),
-        (500, None),
-        (503, Some(2)),
-    ] {
-        let server = shared_server();
-        let api_proxy = ApiProxy::start(server).await;
-        let sidecar = start_sidecar(server, &api_proxy.url(), MIN_TTL).await;
-
-        let key = format!("outage/{status}/{retry_after:?}").replace(['(', ')'], "-");
-        let (mut stream, token) = hold_with_stream(&sidecar, &key).await;
-        next_stream_event(&mut stream, "renewed", TIMEOUT).await;
-
-        let started = Instant::now();
-        api_proxy.set_error(Some(InjectedError {
-            status,
-            retry_after,
-            is_applied: false,
-        }));
-        next_stream_event(&mut stream, "lost", MIN_TTL).await;
-        assert!(
-            started.elapsed() < MIN_TTL,
-            "{status}: the loss was reported after {:?}",
-            started.elapsed()
-        );
-
-        api_proxy.set_error(None);
-        // Acquires obey `Retry-After`, so a long one keeps them failing for the rest of the test.
-        if retry_after != Some(LONG_RETRY_AFTER_SECS) {
-            let next = reacquire(&sidecar, &key).await;
-            assert!(next > token, "{status}: {next} after {token}");
-        }
-    }
-}
-
 /// A lease survives an outage that is shorter than its ttl.
 #[tokio::test]
 async fn a_lease_survives_a_short_outage() {
@@ -264,4 +200,74 @@ async fn retry_after_is_honoured() {
         .until_ok(async || a.backend.acquire(&attempt(MIN_TTL)).await)
         .await;
     assert_busy(acquired);
+}
+
+/// The deadline is only about 50 ms before the end of the ttl. On a busy machine, the sidecar can
+/// wait longer than that for a CPU.
+mod alone {
+    use super::*;
+
+    /// The API server is paused for longer than the ttl. The holder is notified in time, even though no
+    /// socket reports an error. After the server resumes, the next holder gets a larger token.
+    #[tokio::test]
+    async fn a_paused_server_ends_a_lease_in_time() {
+        let server = KubernetesServer::start();
+        let sidecar = start_sidecar(&server, &server.url(), MIN_TTL).await;
+        let (mut stream, token) = hold_with_stream(&sidecar, "outage").await;
+        next_stream_event(&mut stream, "renewed", TIMEOUT).await;
+
+        let paused = Instant::now();
+        server.pause();
+        next_stream_event(&mut stream, "uncertain", MIN_TTL).await;
+        next_stream_event(&mut stream, "lost", MIN_TTL).await;
+        assert!(
+            paused.elapsed() < MIN_TTL,
+            "the loss was reported after {:?}",
+            paused.elapsed()
+        );
+
+        server.resume();
+        let next = reacquire(&sidecar, "outage").await;
+        assert!(next > token, "{next} after {token}");
+    }
+
+    /// The API server fails every request for longer than the ttl.
+    #[tokio::test]
+    async fn a_failing_server_ends_a_lease_in_time() {
+        const LONG_RETRY_AFTER_SECS: u32 = 600;
+        for (status, retry_after) in [
+            (429, Some(1)),
+            (429, Some(LONG_RETRY_AFTER_SECS)),
+            (500, None),
+            (503, Some(2)),
+        ] {
+            let server = shared_server();
+            let api_proxy = ApiProxy::start(server).await;
+            let sidecar = start_sidecar(server, &api_proxy.url(), MIN_TTL).await;
+
+            let key = format!("outage/{status}/{retry_after:?}").replace(['(', ')'], "-");
+            let (mut stream, token) = hold_with_stream(&sidecar, &key).await;
+            next_stream_event(&mut stream, "renewed", TIMEOUT).await;
+
+            let started = Instant::now();
+            api_proxy.set_error(Some(InjectedError {
+                status,
+                retry_after,
+                is_applied: false,
+            }));
+            next_stream_event(&mut stream, "lost", MIN_TTL).await;
+            assert!(
+                started.elapsed() < MIN_TTL,
+                "{status}: the loss was reported after {:?}",
+                started.elapsed()
+            );
+
+            api_proxy.set_error(None);
+            // Acquires obey `Retry-After`, so a long one keeps them failing for the rest of the test.
+            if retry_after != Some(LONG_RETRY_AFTER_SECS) {
+                let next = reacquire(&sidecar, &key).await;
+                assert!(next > token, "{status}: {next} after {token}");
+            }
+        }
+    }
 }
