@@ -24,35 +24,6 @@ async fn hold_with_stream(sidecar: &SidecarProcess) -> (EventStream, u64) {
     (stream, grant["fencingToken"].as_u64().unwrap())
 }
 
-/// When the server is paused, the application is notified of the loss before the ttl has passed.
-#[tokio::test]
-async fn a_paused_server_ends_a_lease_in_time() {
-    let server = ZookeeperServer::start(TICK);
-    let spec = json!({
-        "purpose": "Correctness",
-        "backend": {"zookeeper": {
-            "servers": [format!("127.0.0.1:{}", server.port())],
-        }},
-        "lease": {"ttl": "6s", "retain": "0s"},
-    });
-    let sidecar = SidecarProcess::start(&spec).await;
-
-    let (mut stream, token) = hold_with_stream(&sidecar).await;
-    next_stream_event(&mut stream, "renewed", TIMEOUT).await;
-
-    let paused = Instant::now();
-    server.pause();
-    next_stream_event(&mut stream, "uncertain", TIMEOUT).await;
-    next_stream_event(&mut stream, "lost", TIMEOUT).await;
-    let elapsed = paused.elapsed();
-    assert!(elapsed < TTL, "the loss was reported after {elapsed:?}");
-
-    sleep((TTL + TICK).saturating_sub(paused.elapsed())).await;
-    server.resume();
-    let (_stream, next) = hold_with_stream(&sidecar).await;
-    assert!(next > token, "{next} after {token}");
-}
-
 /// While a sidecar is paused, its hold expires and the next waiter gets the key. Once the sidecar
 /// resumes, it reports the loss to its application.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
@@ -84,4 +55,37 @@ async fn a_paused_sidecar_loses_its_lease_and_reports_it() {
         .await
         .expect_err("the lease should be lost");
     assert!(error.to_string().contains("410"), "{error}");
+}
+
+mod alone {
+    use super::*;
+
+    /// When the server is paused, the application is notified of the loss before the ttl has passed.
+    #[tokio::test]
+    async fn a_paused_server_ends_a_lease_in_time() {
+        let server = ZookeeperServer::start(TICK);
+        let spec = json!({
+            "purpose": "Correctness",
+            "backend": {"zookeeper": {
+                "servers": [format!("127.0.0.1:{}", server.port())],
+            }},
+            "lease": {"ttl": "6s", "retain": "0s"},
+        });
+        let sidecar = SidecarProcess::start(&spec).await;
+
+        let (mut stream, token) = hold_with_stream(&sidecar).await;
+        next_stream_event(&mut stream, "renewed", TIMEOUT).await;
+
+        let paused = Instant::now();
+        server.pause();
+        next_stream_event(&mut stream, "uncertain", TIMEOUT).await;
+        next_stream_event(&mut stream, "lost", TIMEOUT).await;
+        let elapsed = paused.elapsed();
+        assert!(elapsed < TTL, "the loss was reported after {elapsed:?}");
+
+        sleep((TTL + TICK).saturating_sub(paused.elapsed())).await;
+        server.resume();
+        let (_stream, next) = hold_with_stream(&sidecar).await;
+        assert!(next > token, "{next} after {token}");
+    }
 }
