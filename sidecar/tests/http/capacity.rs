@@ -3,7 +3,6 @@
 
 use std::time::Duration;
 
-use pawl_fixtures::cli::eventually;
 use pawl_fixtures::sidecar::{
     DEFAULT_POLICY, TestSidecar,
     raw::{RawConnection, format_request},
@@ -217,13 +216,11 @@ fn connections_beyond_the_file_limit_are_refused_until_there_is_room() {
         let mut connection = sidecar.connect();
         connection.try_send(&wait_request);
 
-        let is_queued = eventually("the caller is queued or refused", || {
+        let mut is_queued = false;
+        sidecar.eventually("the caller is queued or refused", |sidecar| {
             let key = sidecar.call("GET", "/v1/locks/p/k", "").json();
-            if key["waiters"] == waiting.len() + 1 {
-                return Some(true);
-            }
-            let is_refused = !connection.is_silent_for(Duration::from_millis(1));
-            is_refused.then_some(false)
+            is_queued = key["waiters"] == waiting.len() + 1;
+            is_queued || !connection.is_silent_for(Duration::from_millis(1))
         });
         if is_queued {
             waiting.push(connection);
