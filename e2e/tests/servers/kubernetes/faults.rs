@@ -207,8 +207,9 @@ async fn retry_after_is_honoured() {
 mod alone {
     use super::*;
 
-    /// The API server is paused for longer than the ttl. The holder is notified in time, even though no
-    /// socket reports an error. After the server resumes, the next holder gets a larger token.
+    /// The API server is paused for longer than the ttl. The holder is notified in time, even
+    /// though no socket reports an error. After the server resumes, the next holder gets a larger
+    /// token.
     #[tokio::test]
     async fn a_paused_server_ends_a_lease_in_time() {
         let server = KubernetesServer::start();
@@ -263,7 +264,7 @@ mod alone {
             );
 
             api_proxy.set_error(None);
-            // Acquires obey `Retry-After`, so a long one keeps them failing for the rest of the test.
+            // Acquires obey `Retry-After`, so a long one keeps them failing until the test ends.
             if retry_after != Some(LONG_RETRY_AFTER_SECS) {
                 let next = reacquire(&sidecar, &key).await;
                 assert!(next > token, "{status}: {next} after {token}");

@@ -60,7 +60,7 @@ async fn a_paused_sidecar_loses_its_lease_and_reports_it() {
 mod alone {
     use super::*;
 
-    /// When the server is paused, the application is notified of the loss before the ttl has passed.
+    /// When the server is paused, the application is notified of the loss within the ttl.
     #[tokio::test]
     async fn a_paused_server_ends_a_lease_in_time() {
         let server = ZookeeperServer::start(TICK);
