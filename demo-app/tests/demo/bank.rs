@@ -73,7 +73,7 @@ async fn an_account_is_opened_debited_and_read() {
 #[tokio::test]
 async fn two_replicas_without_a_lock_lose_an_update_and_report_it() {
     let dir = tempfile::tempdir().unwrap();
-    let options = ["--lock-mode", "none", "--think", "150ms"];
+    let options = ["--lock-mode", "none", "--think", "2s"];
     let a = BankProcess::start(&sqlite_store(dir.path()), &options).await;
     let b = BankProcess::start(&sqlite_store(dir.path()), &options).await;
     a.post(
@@ -259,7 +259,7 @@ async fn the_fence_rejects_late_writes() {
         )
         .await
     };
-    let (late, early) = tokio::join!(patch("4", "400ms"), patch("5", "0s"));
+    let (late, early) = tokio::join!(patch("4", "2s"), patch("5", "0s"));
     assert_eq!((late.1["code"].as_str(), early.0), (Some("stale"), 200));
     assert_eq!(bank.get("/api/orders/o-1").await.1["callerToken"], 5);
 }
@@ -278,7 +278,7 @@ async fn pending_requests_complete_during_shutdown() {
     )
     .await;
 
-    let headers = [("x-simulate-delay", "800ms")];
+    let headers = [("x-simulate-delay", "2s")];
     let deduct = bank.send(
         Method::POST,
         "/api/deduct",
@@ -315,7 +315,7 @@ async fn a_caller_that_disconnects_does_not_leak_the_lock() {
 
     // Disconnect while the request holds the lock.
     {
-        let headers = [("x-simulate-delay", "500ms")];
+        let headers = [("x-simulate-delay", "2s")];
         let abandoned = bank.send(
             Method::POST,
             "/api/deduct",

@@ -241,7 +241,7 @@ async fn fenced_tokens_work_without_a_lock() {
     let dir = tempfile::tempdir().unwrap();
     let bank = BankProcess::start(&sqlite_store(dir.path()), &["--use-fenced-tokens"]).await;
 
-    let headers = [FORM_CONTENT_TYPE, ("x-simulate-delay", "1000")];
+    let headers = [FORM_CONTENT_TYPE, ("x-simulate-delay", "2000")];
     let late = bank.send(
         Method::POST,
         "/api/order/1",
