@@ -151,7 +151,8 @@ fn collection_sizes(harness: &Harness) -> Vec<usize> {
     let others = [
         series.sum(),
         state.timers.len(),
-        slots.capacity(),
+        // The capacity of a well-filled hash map varies with its random seed.
+        slots.len(),
         spare.capacity(),
     ];
     [
