@@ -265,10 +265,14 @@ fn only_a_standby_does_not_repeat_its_progress_message() {
 #[test]
 fn the_command_can_have_as_many_arguments_as_without_pawl() {
     let (fixture, _sidecar) = CliFixture::with_sidecar();
-    let arguments = "'' 1: $(seq -f f%07g.log 70000)";
+    // Linux gives the arguments a quarter of the stack, and these fill 70 % of that. A small stack
+    // keeps the test fast.
+    let limit = "ulimit -s 2048";
+    let arguments = "'' 1: $(seq -f f%07g.log 17500)";
 
-    let line = format!(r#"pawl run k sh -c 'echo $# "[$1]" $2 ${{70002}}' sh {arguments}"#);
+    let line =
+        format!(r#"{limit}; pawl run k sh -c 'echo $# "[$1]" $2 ${{17502}}' sh {arguments}"#);
 
     let output = fixture.shell(&line).assert_exit(0);
-    assert_eq!(output, "70002 [] 1: f0070000.log\n");
+    assert_eq!(output, "17502 [] 1: f0017500.log\n");
 }
