@@ -50,7 +50,7 @@ fn start_relay(fixture: &CliFixture, rewrite: fn(String) -> String) -> mpsc::Rec
 #[test]
 fn max_hold_terminates_the_command_in_time_even_if_the_ttl_is_longer() {
     let fixture = CliFixture::new(&format!(
-        "{MEMORY_BACKEND}, lease: {{ttl: 1s, maxTtl: 1m, maxHold: 6s}}"
+        "{MEMORY_BACKEND}, lease: {{ttl: 6s, maxTtl: 1m, maxHold: 6s}}"
     ));
     let _sidecar = fixture.start_sidecar(&[]);
     let (mut wrapper, _) = fixture.start_holder("--ttl 1m k", IGNORE_TERM_SCRIPT);

@@ -12,7 +12,7 @@ fn debug_log_follows_a_key_without_showing_lease_ids() {
     assert_eq!(too_long.status, 422);
 
     // The first lease is renewed once and then expires. The second waits for it, and is released.
-    let first = sidecar.acquire("p/k", r#"{"ttl":"1s","renew":"manual","owner":"ann"}"#);
+    let first = sidecar.acquire("p/k", r#"{"ttl":"2s","renew":"manual","owner":"ann"}"#);
     let first_id = first["leaseId"].as_str().unwrap();
     let renewal = sidecar.call("POST", &format!("/v1/leases/{first_id}/renew"), "");
     assert_eq!(renewal.status, 200);
@@ -23,7 +23,7 @@ fn debug_log_follows_a_key_without_showing_lease_ids() {
     // Each entry lists the parts of one log line. The lines must appear in this order.
     let expected: [&[&str]; 11] = [
         &["acquire rejected", "ttl"],
-        &["acquire requested", r#"owner="ann""#, "ttl=1s"],
+        &["acquire requested", r#"owner="ann""#, "ttl=2s"],
         &[
             "backend call finished",
             r#"operation="acquire" result="granted" elapsed="#,

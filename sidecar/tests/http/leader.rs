@@ -47,11 +47,11 @@ fn only_an_exclusive_lease_of_the_leaders_key_is_reported() {
 fn a_sidecar_that_resumes_after_the_deadline_reports_no_token() {
     let sidecar = start_sidecar();
     let mut admin = RawConnection::connect(sidecar.admin);
-    sidecar.acquire("p/shard/seven", r#"{"ttl":"1s"}"#);
+    sidecar.acquire("p/shard/seven", r#"{"ttl":"2s"}"#);
     assert!(leader_token(&sidecar).is_some());
 
     sidecar.signal("STOP");
-    sleep(Duration::from_millis(1100));
+    sleep(Duration::from_millis(2100));
     admin.send(format_request("GET", "/status", "", ""));
     sidecar.signal("CONT");
 

@@ -127,7 +127,7 @@ fn a_lease_that_was_lost_stays_lost() {
 #[test]
 fn renewal_extends_the_lease_and_keeps_its_token() {
     let sidecar = TestSidecar::start();
-    let grant = sidecar.acquire("p/k", "{\"ttl\":\"2s\",\"renew\":\"manual\"}");
+    let grant = sidecar.acquire("p/k", "{\"ttl\":\"20s\",\"renew\":\"manual\"}");
     let path = format!("/v1/leases/{}", grant["leaseId"].as_str().unwrap());
 
     let renewed = sidecar

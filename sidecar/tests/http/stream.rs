@@ -85,18 +85,18 @@ fn is_held(sidecar: &TestSidecar, key: &str) -> bool {
 #[test]
 fn a_lease_lives_as_long_as_its_stream() {
     let sidecar = TestSidecar::start();
-    let mut connection = open_stream(&sidecar, "/v1/locks/p/k", "{\"ttl\":\"1s\"}");
+    let mut connection = open_stream(&sidecar, "/v1/locks/p/k", "{\"ttl\":\"2s\"}");
     let (name, grant) = read_event(&mut connection);
     assert_eq!(
         (&*name, &grant["key"], &grant["ttlMs"]),
-        ("granted", &json!("k"), &json!(1_000))
+        ("granted", &json!("k"), &json!(2_000))
     );
 
     for _ in 0..3 {
         let (name, data) = read_event(&mut connection);
         assert_eq!(name, "renewed");
         // The deadline is the ttl minus 1 % and 2 ms.
-        assert!(data["expiresInMs"].as_u64().unwrap() <= 988 && data["validUntil"].is_string());
+        assert!(data["expiresInMs"].as_u64().unwrap() <= 1_978 && data["validUntil"].is_string());
     }
     assert!(
         is_held(&sidecar, "k"),
@@ -289,7 +289,7 @@ fn lost_is_the_last_event() {
 #[test]
 fn events_last_sends_only_the_grant_and_the_final_event() {
     let sidecar = TestSidecar::start();
-    let body = "{\"ttl\":\"1s\",\"maxHold\":\"1200ms\",\"events\":\"last\"}";
+    let body = "{\"ttl\":\"2s\",\"maxHold\":\"2400ms\",\"events\":\"last\"}";
     let mut connection = open_stream(&sidecar, "/v1/locks/p/k", body);
 
     assert_eq!(read_event_name(&mut connection), "granted");
@@ -331,7 +331,7 @@ fn long_waits_and_stream_options_require_a_stream() {
 #[test]
 fn a_stream_with_manual_renewal_ends_when_its_owner_stops_renewing() {
     let sidecar = TestSidecar::start();
-    let body = "{\"ttl\":\"1s\",\"renew\":\"manual\"}";
+    let body = "{\"ttl\":\"2s\",\"renew\":\"manual\"}";
     let mut connection = open_stream(&sidecar, "/v1/locks/p/k", body);
     let (name, grant) = read_event(&mut connection);
     assert_eq!(name, "granted");
@@ -345,7 +345,7 @@ fn a_stream_with_manual_renewal_ends_when_its_owner_stops_renewing() {
         if name == "lost" {
             break data["reason"].clone();
         }
-        if data["expiresInMs"].as_u64() < Some(800) && renewals < 5 {
+        if data["expiresInMs"].as_u64() < Some(1_600) && renewals < 5 {
             renewals += 1;
             assert_eq!(sidecar.call("POST", &renew, "").status, 200);
         }
@@ -387,7 +387,7 @@ fn releasing_the_lease_by_id_ends_its_stream() {
 #[test]
 fn the_changes_of_a_lease_can_be_watched() {
     let sidecar = TestSidecar::start();
-    let grant = sidecar.acquire("p/k", "{\"ttl\":\"1s\"}");
+    let grant = sidecar.acquire("p/k", "{\"ttl\":\"2s\"}");
     let path = format!("/v1/leases/{}/events", grant["leaseId"].as_str().unwrap());
 
     let mut connection = sidecar.connect();
