@@ -1,4 +1,7 @@
 //! Tests that the sidecar's default limits fit into the chart's default memory limit.
+//!
+//! `make test-all` selects an optimized sidecar with `PAWL_PROGRAMS`. A debug build needs a whole
+//! core for this load, and loses leases if it gets less.
 
 use std::{io, ops::Range, path::Path, time::Duration};
 
@@ -53,6 +56,9 @@ async fn open_stream(socket: &Path, key: &str, expected: &str) -> BufReader<Unix
             assert!(response.contains(expected), "{response}");
             return connection;
         }
+
+        // Without a pause, these requests would take the CPU time that the renewals need.
+        sleep(Duration::from_secs(1)).await;
     }
 }
 
@@ -101,7 +107,6 @@ async fn callers_get_429_before_the_kernel_kills_the_sidecar() {
     let endpoint = format!("http://127.0.0.1:{}", proxy.port());
     let spec = json!({
         "backend": { "etcd": { "endpoints": [endpoint] } },
-        // A debug build on a busy machine needs this long to renew all leases.
         "lease": { "ttl": "60s" },
         "acquire": { "maxWait": "10m" },
         "keys": { "maxHeld": 100_000, "maxWaiters": 100_000 },
