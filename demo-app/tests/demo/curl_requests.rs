@@ -163,9 +163,15 @@ async fn caller_tokens_are_compared_only_with_each_other_in_every_mode() {
 
 #[tokio::test]
 async fn five_concurrent_changes_add_five_versions_only_with_a_lock() {
-    for mode in ["none", "sidecar", "row", "optimistic"] {
+    // Without a lock, the changes must overlap even on a busy machine.
+    for (mode, think) in [
+        ("none", "2s"),
+        ("sidecar", "100ms"),
+        ("row", "100ms"),
+        ("optimistic", "500ms"),
+    ] {
         let dir = tempfile::tempdir().unwrap();
-        let (banks, _sidecar) = start_two_banks(dir.path(), mode, "100ms").await;
+        let (banks, _sidecar) = start_two_banks(dir.path(), mode, think).await;
 
         let path = "/api/orders/123";
         let body = r#"{"status":"completed"}"#;

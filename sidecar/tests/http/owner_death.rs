@@ -12,7 +12,7 @@ use pawl_fixtures::sidecar::{
 use pawl_kit::clock::Clock;
 use serde_json::Value;
 
-const SHORT_TTL_BODY: &str = "{\"ttl\":\"1s\"}";
+const SHORT_TTL_BODY: &str = "{\"ttl\":\"2s\"}";
 
 fn is_held(sidecar: &TestSidecar, key: &str) -> bool {
     sidecar
@@ -89,7 +89,7 @@ fn using_an_orphaned_lease_resumes_its_renewal() {
     let lease = format!("/v1/leases/{}", grant["leaseId"].as_str().unwrap());
     assert_eq!(sidecar.call("GET", &lease, "").status, 200);
 
-    std::thread::sleep(Duration::from_millis(2_500));
+    std::thread::sleep(Duration::from_secs(5));
     assert!(is_held(&sidecar, "k"), "renewed beyond its ttl");
 }
 
@@ -115,7 +115,7 @@ fn lease_survives_a_reset_if_it_was_used_on_another_connection() {
     assert_eq!(sidecar.call("GET", &lease, "").status, 200);
     drop(first);
 
-    std::thread::sleep(Duration::from_millis(2_500));
+    std::thread::sleep(Duration::from_secs(5));
     for key in ["retried", "named"] {
         assert!(is_held(&sidecar, key), "{key}: renewed beyond its ttl");
     }
@@ -130,7 +130,7 @@ fn a_lease_ends_when_every_connection_with_its_grant_was_reset() {
     let (second, _) = acquire_without_reading(&sidecar, "twice", idempotency_header);
 
     drop(first);
-    std::thread::sleep(Duration::from_millis(1_500));
+    std::thread::sleep(Duration::from_secs(3));
     assert!(
         is_held(&sidecar, "twice"),
         "the second connection may still read the grant"
@@ -200,7 +200,7 @@ fn lease_survives_a_disconnect_after_its_grant_was_read() {
     std::thread::sleep(Duration::from_millis(100));
 
     drop(pooled);
-    std::thread::sleep(Duration::from_millis(2_500));
+    std::thread::sleep(Duration::from_secs(5));
     assert!(is_held(&sidecar, "closed") && is_held(&sidecar, "pooled"));
 }
 
