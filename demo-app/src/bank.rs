@@ -74,7 +74,7 @@ pub async fn run(options: &BankOptions, stop: &CancellationToken) -> Result<(), 
     );
 
     tokio::join!(
-        server::serve(listener, &bank, stop),
+        server::serve(listener, server::all_routes(), &bank, stop),
         report::publish_loop(&bank, stop),
     );
 
@@ -87,7 +87,7 @@ pub async fn run(options: &BankOptions, stop: &CancellationToken) -> Result<(), 
 }
 
 /// Serves the live page for the replicas of `store` until `stop` is cancelled. This bank publishes
-/// no report, so it does not count as a replica.
+/// no report, so it does not count as a replica. It takes no lock, so it accepts no writes.
 pub async fn serve_page(
     address: SocketAddr,
     store: &str,
@@ -114,7 +114,7 @@ pub async fn serve_page(
         delayed: AtomicU64::new(0),
         deductions: Mutex::default(),
     };
-    server::serve(listener, &Arc::new(bank), stop).await;
+    server::serve(listener, server::read_routes(), &Arc::new(bank), stop).await;
     Ok(())
 }
 

@@ -31,7 +31,7 @@ impl LockMode {
         }
     }
 
-    /// Returns the name that the race's output and the live page's timeline show.
+    /// Returns the name that the race's output and the live page show.
     pub const fn label(self) -> &'static str {
         match self {
             Self::None => "No lock",

@@ -19,24 +19,13 @@ use super::{Bank, api, limits::MAX_BODY_BYTES, page, problem::BankError};
 /// How long pending requests may take to finish during shutdown.
 const SHUTDOWN_GRACE_PERIOD: Duration = Duration::from_secs(10);
 
-fn routes() -> Router<Arc<Bank>> {
-    let orders = Router::new()
-        .route("/", post(api::create_unnamed_order))
-        .route(
-            "/{id}",
-            get(api::get_order)
-                .post(api::create_or_change_order)
-                .patch(api::change_order),
-        );
-
+/// The live page, and the part of the API that changes nothing.
+pub(super) fn read_routes() -> Router<Arc<Bank>> {
     Router::new()
         .route("/api/balance", get(api::get_default_account))
-        .route("/api/balance/init", post(api::open_account))
         .route("/api/balance/{user_id}", get(api::get_account))
-        .route("/api/deduct", post(api::pay))
-        .route("/api/payment", post(api::pay))
-        .nest("/api/order", orders.clone())
-        .nest("/api/orders", orders)
+        .route("/api/order/{id}", get(api::get_order))
+        .route("/api/orders/{id}", get(api::get_order))
         .route("/api/status", get(api::status))
         .route("/api/overview", get(api::overview))
         .route("/api/timeline", get(api::timeline))
@@ -44,15 +33,37 @@ fn routes() -> Router<Arc<Bank>> {
         .route("/readyz", get(api::readiness))
         .route("/metrics", get(api::metrics))
         .merge(page::routes())
-        .fallback(async || BankError::NoRoute)
-        .method_not_allowed_fallback(async || BankError::MethodNotAllowed)
+}
+
+/// The [`read_routes`], and the routes that change accounts and orders.
+pub(super) fn all_routes() -> Router<Arc<Bank>> {
+    let orders = Router::new()
+        .route("/", post(api::create_unnamed_order))
+        .route(
+            "/{id}",
+            post(api::create_or_change_order).patch(api::change_order),
+        );
+
+    read_routes()
+        .route("/api/balance/init", post(api::open_account))
+        .route("/api/deduct", post(api::pay))
+        .route("/api/payment", post(api::pay))
+        .nest("/api/order", orders.clone())
+        .nest("/api/orders", orders)
 }
 
 /// Serves until `stop` is cancelled, and then waits up to [`SHUTDOWN_GRACE_PERIOD`] for pending
 /// requests.
-pub(super) async fn serve(listener: TcpListener, bank: &Arc<Bank>, stop: &CancellationToken) {
+pub(super) async fn serve(
+    listener: TcpListener,
+    routes: Router<Arc<Bank>>,
+    bank: &Arc<Bank>,
+    stop: &CancellationToken,
+) {
     let requests = TaskTracker::new();
-    let app = routes()
+    let app = routes
+        .fallback(async || BankError::NoRoute)
+        .method_not_allowed_fallback(async || BankError::MethodNotAllowed)
         .layer(DefaultBodyLimit::max(MAX_BODY_BYTES))
         .layer(middleware::map_response(page::add_security_headers))
         .layer(middleware::from_fn_with_state(

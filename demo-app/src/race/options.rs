@@ -63,6 +63,6 @@ pub struct RaceOptions {
     pub think: Duration,
 
     /// After the race, serve the live page with some traffic until Ctrl-C
-    #[arg(long, value_name = "IP:PORT", num_args = 0..=1, require_equals = true, default_missing_value = "127.0.0.1:8080")]
+    #[arg(long, value_name = "IP:PORT", num_args = 0..=1, default_missing_value = "127.0.0.1:8080")]
     pub serve: Option<SocketAddr>,
 }

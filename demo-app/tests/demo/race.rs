@@ -222,7 +222,7 @@ async fn no_child_outlives_the_race() {
 /// Starts a race with `--serve`, and waits until its page responds.
 async fn start_serving(out: &Path, arguments: &[&str]) -> (ChildGuard, HttpClient) {
     let address = format!("127.0.0.1:{}", free_port());
-    let mut command = race_command(out, &["--replicas", "2", &format!("--serve={address}")]);
+    let mut command = race_command(out, &["--replicas", "2", "--serve", &address]);
     let race = ChildGuard(command.args(arguments).spawn().unwrap());
 
     let page = HttpClient::new(&format!("http://{address}")).unwrap();
@@ -239,12 +239,23 @@ async fn fetch_list(page: &HttpClient, path: &str, field: &str) -> Vec<Value> {
 }
 
 #[tokio::test]
-async fn serve_shows_one_account_until_it_is_interrupted() {
+async fn serve_shows_one_account_and_refuses_writes_until_it_is_interrupted() {
     let out = tempfile::tempdir().unwrap();
     let (mut race, page) = start_serving(out.path(), &[]).await;
 
     let accounts = async || fetch_list(&page, "/api/overview", "accounts").await;
     wait_until("an account is open", async || !accounts().await.is_empty()).await;
+
+    for (path, status) in [
+        ("/api/deduct", 404),
+        ("/api/payment", 404),
+        ("/api/orders", 404),
+        ("/api/orders/1", 405),
+        ("/api/balance/init", 405),
+    ] {
+        let response = page.post(path, &json!({}), TIMEOUT).await.unwrap();
+        assert_eq!(response.status(), status, "{path}");
+    }
     assert_eq!(accounts().await.len(), 1);
 
     race.signal(Signal::INT);

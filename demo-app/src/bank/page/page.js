@@ -1,6 +1,6 @@
 // Fetches the overview of all replicas and the timeline from this replica every second, and
 // displays them. Data is inserted as text, never as HTML.
-import { drawTimeline, number, svgElement, withBackends } from "/timeline.js";
+import { drawTimeline, findPhases, number, withBackends } from "/timeline.js";
 
 // The page is red only while updates are being lost, which means within this many seconds.
 const RECENT_SECONDS = 5;
@@ -29,21 +29,6 @@ function tag(text, kind) {
   return element("span", text, `tag ${kind}`);
 }
 
-// Draws the balance as a bar. A line marks the expected balance, and any excess stands out.
-function bar(account) {
-  const fullScale = Math.max(account.initial, account.balance, account.expected, 1);
-  const x = (value) => Math.max(0, Math.min(100, (100 * value) / fullScale));
-  const svg = svgElement("svg", { class: "bar", viewBox: "0 0 100 8", preserveAspectRatio: "none", "aria-hidden": true });
-  const rect = (className, from, to) => {
-    svg.append(svgElement("rect", { class: className, x: from, y: 0, width: Math.max(0, to - from), height: 8 }));
-  };
-  rect("track", 0, 100);
-  rect("kept", 0, x(Math.min(account.balance, account.expected)));
-  rect("over", x(account.expected), x(account.balance));
-  if (account.expected >= 0) rect("mark", Math.max(0, x(account.expected) - 0.4), x(account.expected) + 0.4);
-  return svg;
-}
-
 // Returns the number of updates that were lost in the last RECENT_SECONDS.
 function countRecentlyLost(data, samples) {
   const since = data.nowMs - RECENT_SECONDS * 1000;
@@ -51,11 +36,11 @@ function countRecentlyLost(data, samples) {
   return Math.max(0, data.totals.lostUpdates - before.totals.lostUpdates);
 }
 
-function describeMode({ mode, locks }) {
-  return withBackends(mode, locks?.backend ? [locks.backend] : []);
+function describeMode({ mode, locks }, labels) {
+  return withBackends(labels[mode], locks?.backend ? [locks.backend] : []);
 }
 
-function showTotals(data, recentlyLost) {
+function showTotals(data, recentlyLost, labels) {
   $("balance").textContent = number.format(data.totals.balance);
   $("expected").textContent = number.format(data.totals.expected);
   $("lost").textContent = number.format(data.totals.lostUpdates);
@@ -63,7 +48,17 @@ function showTotals(data, recentlyLost) {
   $("recent-seconds").textContent = RECENT_SECONDS;
   $("lost-tile").className = `tile ${recentlyLost > 0 ? "bad" : "good"}`;
   $("count").textContent = number.format(data.replicas.length);
-  $("modes").textContent = [...new Set(data.replicas.map(describeMode))].join(", ") || "none running";
+  const modes = new Set(data.replicas.map((r) => describeMode(r, labels)));
+  $("modes").textContent = [...modes].join(", ") || "none running";
+}
+
+// Explains the colours of the timeline's bands, which can be too narrow for their labels.
+function showLegend({ samples, labels }) {
+  const tags = new Map();
+  for (const { label, isLocked } of findPhases(samples, labels)) {
+    tags.set(label, tag(label, isLocked ? "good" : "bad"));
+  }
+  $("legend").replaceChildren("Lock mode:", ...tags.values());
 }
 
 function showAccounts(accounts, isLosing) {
@@ -74,13 +69,13 @@ function showAccounts(accounts, isLosing) {
     const lost = tag(number.format(a.lostUpdates), isWrong ? "bad" : "quiet");
     const sign = off > 0 ? "+" : "";
     return row([
-      [a.userId], [bar(a), "wide-only"], [number.format(a.balance), "n"], [number.format(a.expected), "n"],
+      [a.userId], [number.format(a.balance), "n"], [number.format(a.expected), "n"],
       [off === 0 ? "–" : sign + number.format(off), "n wide-only"], [number.format(a.deductions), "n wide-only"], [lost, "n"],
     ], isWrong ? "wrong" : "");
   }));
 }
 
-function showReplicas(replicas) {
+function showReplicas(replicas, labels) {
   $("replicas").replaceChildren(...replicas.map((r) => {
     const counts = Object.entries(r.deductions);
     const done = r.deductions.applied ?? 0;
@@ -89,7 +84,7 @@ function showReplicas(replicas) {
     const name = element("span", r.name);
     name.title = `${r.url}, process ${r.pid}`;
     return row([
-      [name], [tag(describeMode(r), r.mode === "none" ? "bad" : "")], [tag(r.fencing ? "on" : "off", r.fencing ? "good" : "quiet")],
+      [name], [tag(describeMode(r, labels), r.mode === "none" ? "bad" : "")], [tag(r.fencing ? "on" : "off", r.fencing ? "good" : "quiet")],
       [sidecar], [number.format(done), "n"], [number.format(refused), "n"],
     ]);
   }));
@@ -132,11 +127,12 @@ async function refresh() {
     const [data, timeline] = await Promise.all(["/api/overview", "/api/timeline"].map(fetchJson));
     const recentlyLost = countRecentlyLost(data, timeline.samples);
 
-    showTotals(data, recentlyLost);
+    showTotals(data, recentlyLost, timeline.labels);
     drawTimeline($("timeline"), timeline);
     window.onresize = () => drawTimeline($("timeline"), timeline);
+    showLegend(timeline);
     showAccounts(data.accounts, recentlyLost > 0);
-    showReplicas(data.replicas);
+    showReplicas(data.replicas, timeline.labels);
     showLocks(data.replicas);
     $("replica").textContent = data.replica;
     document.body.dataset.ready = "true";

@@ -27,7 +27,7 @@ export function withBackends(label, backends) {
   return names.length > 0 ? `${label} on ${names.join(" and ")}` : label;
 }
 
-export function svgElement(name, attributes, ...children) {
+function svgElement(name, attributes, ...children) {
   const e = document.createElementNS("http://www.w3.org/2000/svg", name);
   for (const [key, value] of Object.entries(attributes)) e.setAttribute(key, value);
   e.append(...children);
@@ -58,7 +58,7 @@ function drawGrid(plot, y, values) {
 
 // Splits the samples into phases with the same lock modes and backends. A rolling update has several
 // at once. A sample's modes are those that were in use since the previous sample.
-function findPhases(samples, labels) {
+export function findPhases(samples, labels) {
   const phases = [];
   let lastBackends = [];
   for (const [index, { modes, backends }] of samples.slice(1).entries()) {

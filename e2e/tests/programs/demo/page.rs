@@ -187,6 +187,10 @@ async fn the_timeline_shows_that_the_losses_end_where_the_lock_begins() {
     assert!(losses.len() >= 2, "{dom}");
     assert!(losses.iter().all(|x| x < markers.last().unwrap()), "{dom}");
 
+    // The legend has both modes, in the colours of their bands.
+    assert!(dom.contains(r#""tag bad">No lock<"#), "{dom}");
+    assert!(dom.contains(r#""tag good">Pawl on memory<"#), "{dom}");
+
     // The lost deductions leave the actual balance above the expected one, and y grows downwards.
     let [actual, expected] = ["actual", "expected"].map(|class| line_heights(&dom, class));
     let gaps: Vec<f64> = std::iter::zip(actual, expected)
@@ -281,7 +285,7 @@ async fn the_page_shows_lost_updates_and_lock_holders() {
     let sums = ["balance", "expected", "lost", "count", "modes"].map(|id| element_text(&dom, id));
     assert_eq!(
         sums,
-        ["1,500", "1,300", "2", "3", "none, sidecar on memory"]
+        ["1,500", "1,300", "2", "3", "No lock, Pawl on memory"]
     );
     assert_eq!(
         table_rows(&dom, "accounts"),
@@ -292,9 +296,9 @@ async fn the_page_shows_lost_updates_and_lock_holders() {
     assert_eq!(
         replicas,
         [
-            "till-1 none off – 2 0",
-            "till-2 none off – 2 0",
-            "till-3 sidecar on memory on up 2 0"
+            "till-1 No lock off – 2 0",
+            "till-2 No lock off – 2 0",
+            "till-3 Pawl on memory on up 2 0"
         ]
     );
 
