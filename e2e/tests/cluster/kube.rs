@@ -30,6 +30,7 @@ pub(super) struct KubeCluster {
     kubeconfig: PathBuf,
     /// `None` for an external cluster.
     own_layout: Option<ClusterLayout>,
+    _reaper: Option<lifecycle::Reaper>,
     clock: Clock,
     helm: Helm,
     /// The namespaces that existed before the tests, as `namespace/NAME`.
@@ -44,21 +45,27 @@ impl KubeCluster {
         // unrelated cluster.
         let external = std::env::var_os("PAWL_CLUSTER_KUBECONFIG").filter(|path| !path.is_empty());
         let own_layout = external.is_none().then(lifecycle::layout);
-        let kubeconfig = external.map_or_else(|| lifecycle::start_cluster(images), PathBuf::from);
 
-        Self::new(kubeconfig, own_layout)
+        Self::new(own_layout, || {
+            external.map_or_else(|| lifecycle::start_cluster(images), PathBuf::from)
+        })
     }
 
     /// Starts a second cluster that uses only IPv6 addresses.
     pub(super) fn start_ipv6() -> Self {
         let layout = lifecycle::ipv6_layout();
-        Self::new(lifecycle::start_ipv6_cluster(&layout), Some(layout))
+        Self::new(Some(layout.clone()), || {
+            lifecycle::start_ipv6_cluster(&layout)
+        })
     }
 
-    fn new(kubeconfig: PathBuf, own_layout: Option<ClusterLayout>) -> Self {
+    /// `start` starts the cluster if necessary, and returns the path of its kubeconfig.
+    fn new(own_layout: Option<ClusterLayout>, start: impl FnOnce() -> PathBuf) -> Self {
+        let reaper = own_layout.as_ref().map(lifecycle::Reaper::start);
         let mut kube = Self {
-            kubeconfig,
+            kubeconfig: start(),
             own_layout,
+            _reaper: reaper,
             clock: Clock::system(),
             helm: Helm::new(),
             initial_namespaces: Vec::new(),
