@@ -13,7 +13,8 @@ pub struct LeaderMetrics {
     reconcile_duration: HistogramVec,
     /// 1 while this replica is the leader, and 0 otherwise.
     pub leader: IntGauge,
-    /// The number of pods that reference a policy but have no sidecar. It is 0 on followers.
+    /// The number of labelled pods that reference a policy but have no sidecar. It is 0 on
+    /// followers.
     pub pods_without_sidecar: IntGauge,
 }
 
@@ -36,8 +37,8 @@ impl LeaderMetrics {
         )?;
         let without_sidecar = gauge(
             "pawl_operator_pods_without_sidecar",
-            "Number of pods that reference a policy but have no sidecar; 0 on replicas that are \
-             not the leader.",
+            "Number of pods with the pawl.dev/inject label that reference a policy but have no \
+             sidecar; 0 on replicas that are not the leader.",
         )?;
 
         Ok(Self {
