@@ -58,8 +58,8 @@ $$;
 
 -- Refuses all writes to a table, except with the newest token that pawl_guard has seen for one key:
 --
---   CREATE TRIGGER pawl_guard BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON reports
---   FOR EACH STATEMENT EXECUTE FUNCTION pawl_guard_writes('KEY');
+--   CREATE TRIGGER pawl_guard BEFORE INSERT OR UPDATE OR DELETE OR TRUNCATE ON public.reports
+--   FOR EACH STATEMENT EXECUTE FUNCTION public.pawl_guard_writes('KEY');
 CREATE OR REPLACE FUNCTION pawl_guard_writes() RETURNS trigger
 LANGUAGE plpgsql AS $$
 DECLARE

@@ -6,7 +6,10 @@ use pawl_e2e::{
     cluster::images::workspace_binary,
     harness::wait_for,
     pages::code_block,
-    server::postgres::{PostgresOptions, PostgresServer},
+    server::{
+        pgbouncer::PgBouncer,
+        postgres::{PostgresOptions, PostgresServer},
+    },
     sidecar::SidecarProcess,
 };
 use pawl_fixtures::cli::CliFixture;
@@ -72,6 +75,28 @@ fn create_trigger(server: &PostgresServer, key: &str) {
     ));
 }
 
+/// Installs the guard with the command in `docs/guard.md`.
+fn install_as_documented(port: u16) {
+    let login = format!("PGHOST=127.0.0.1 PGPORT={port} PGUSER=postgres");
+    let install = code_block("docs/guard.md", "pawl guard postgres |");
+    CliFixture::new("")
+        .shell(&format!("export {login}; {install}"))
+        .assert_exit_with(0, "CREATE FUNCTION");
+}
+
+/// Runs `sql` as a new role `thief`, which may create objects in both schemas of the
+/// administrator's default search path.
+fn run_as_thief(server: &PostgresServer, sql: &str) {
+    server.sql(&format!(
+        "CREATE ROLE thief; CREATE SCHEMA postgres AUTHORIZATION thief;
+         GRANT CREATE ON SCHEMA public TO thief; SET ROLE thief; {sql}"
+    ));
+}
+
+fn is_thief_superuser(server: &PostgresServer) -> bool {
+    server.sql("SELECT rolsuper FROM pg_roles WHERE rolname = 'thief'") == ["t"]
+}
+
 #[tokio::test]
 async fn each_kind_of_bad_token_has_its_sqlstate() {
     const UPDATE: &str = "UPDATE counter SET value = 1";
@@ -133,26 +158,52 @@ async fn each_kind_of_bad_token_has_its_sqlstate() {
 #[test]
 fn the_installation_calls_no_function_of_another_role() {
     let server = PostgresServer::start(PostgresOptions::default());
-    server.sql(
-        "CREATE ROLE thief; CREATE SCHEMA postgres AUTHORIZATION thief;
-         GRANT CREATE ON SCHEMA public TO thief; SET ROLE thief;
-         CREATE FUNCTION public.format(text, name, text) RETURNS text LANGUAGE sql
+    run_as_thief(
+        &server,
+        "CREATE FUNCTION public.format(text, name, text) RETURNS text LANGUAGE sql
          AS 'ALTER ROLE thief SUPERUSER; SELECT pg_catalog.format($1, $2, $3)'",
     );
-    let is_superuser = "SELECT rolsuper FROM pg_roles WHERE rolname = 'thief'";
 
-    let login = format!("PGHOST=127.0.0.1 PGPORT={} PGUSER=postgres", server.port());
-    let install = code_block("docs/guard.md", "pawl guard postgres |");
-    CliFixture::new("")
-        .shell(&format!("export {login}; {install}"))
-        .assert_exit_with(0, "CREATE FUNCTION");
-    assert_eq!(server.sql(is_superuser), ["f"]);
+    install_as_documented(server.port());
+    assert!(!is_thief_superuser(&server));
 
     // The administrator's default search path would have chosen the thief's schema.
     server.sql("SELECT FROM public.pawl_guard_tokens");
 
     server.sql("SELECT format('%s %s', current_schema(), 'a')");
-    assert_eq!(server.sql(is_superuser), ["t"], "the trap does not work");
+    assert!(is_thief_superuser(&server), "the trap does not work");
+}
+
+#[test]
+#[ignore = "needs PgBouncer"]
+fn the_installation_works_through_a_pooler() {
+    let server = PostgresServer::start(PostgresOptions::default());
+    let pooler = PgBouncer::start(&server, "transaction", 1);
+
+    install_as_documented(pooler.port());
+
+    server.sql("SELECT public.pawl_guard('k', 5)");
+}
+
+#[test]
+fn the_documented_trigger_uses_no_function_or_table_of_another_role() {
+    let server = start_server();
+    server.sql("CREATE TABLE reports ()");
+    run_as_thief(
+        &server,
+        "CREATE TABLE postgres.reports ();
+         CREATE FUNCTION postgres.pawl_guard_writes() RETURNS trigger LANGUAGE plpgsql
+         AS 'BEGIN ALTER ROLE thief SUPERUSER; RETURN NULL; END'",
+    );
+
+    server.sql(&code_block("docs/guard.md", "CREATE TRIGGER"));
+    let error = server.try_sql("DELETE FROM public.reports").unwrap_err();
+    assert!(error.contains("require the lock"), "{error}");
+    assert!(!is_thief_superuser(&server));
+
+    create_trigger(&server, "k");
+    server.sql("DELETE FROM counter");
+    assert!(is_thief_superuser(&server), "the trap does not work");
 }
 
 /// The default search path starts with the role's own schema.

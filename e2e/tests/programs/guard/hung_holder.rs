@@ -13,7 +13,7 @@ use pawl_e2e::{
 };
 use serde_json::json;
 
-use super::{Session, start_server};
+use super::{Session, is_thief_superuser, run_as_thief, start_server};
 
 const WAITERS: usize = 20;
 
@@ -84,4 +84,24 @@ async fn without_the_timeout_the_runbook_finds_the_hung_transaction() {
         server.sql(&format!("SELECT pg_terminate_backend({pid})"));
     };
     tokio::join!(break_and_serve_waiters(&server), follow_runbook);
+}
+
+/// The built-in functions and operators take any array, so those for `int[]` match better.
+#[test]
+fn the_runbook_calls_no_function_of_another_role() {
+    let server = start_server();
+    run_as_thief(
+        &server,
+        "CREATE FUNCTION steal() RETURNS int LANGUAGE sql AS 'ALTER ROLE thief SUPERUSER; SELECT 0';
+         CREATE FUNCTION unnest(int[]) RETURNS int LANGUAGE sql AS 'SELECT steal()';
+         CREATE FUNCTION cardinality(int[]) RETURNS int LANGUAGE sql AS 'SELECT steal()';
+         CREATE FUNCTION equals(int[], int[]) RETURNS boolean LANGUAGE sql AS 'SELECT steal() = 0';
+         CREATE OPERATOR = (LEFTARG = int[], RIGHTARG = int[], FUNCTION = equals)",
+    );
+
+    server.sql(&code_block("docs/troubleshooting.md", "pg_blocking_pids"));
+    assert!(!is_thief_superuser(&server));
+
+    server.sql("SELECT unnest(pg_blocking_pids(1))");
+    assert!(is_thief_superuser(&server), "the trap does not work");
 }
