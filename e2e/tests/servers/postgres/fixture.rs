@@ -264,12 +264,12 @@ pub(super) fn run_during_transaction(
     })
 }
 
-/// Runs the `GRANT` statements of `docs/backends/postgres.md` one at a time, as an administrator
-/// would.
+/// Runs the `GRANT` statements for the sidecar's login in `docs/backends/postgres.md` one at a
+/// time, as an administrator would.
 pub(super) fn grant_documented_rights(server: &PostgresServer, schema: &str, role: &str) {
     let statements = include_str!("../../../../docs/backends/postgres.md")
         .lines()
-        .filter(|line| line.starts_with("GRANT "));
+        .filter(|line| line.starts_with("GRANT ") && line.contains("\"app\""));
 
     for statement in statements {
         let statement = statement

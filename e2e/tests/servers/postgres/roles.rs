@@ -1,10 +1,16 @@
-//! Tests that one role of a database cannot act as another through the sidecar, and that logins
-//! can be rotated.
+//! Tests that one role of a database cannot act as another through the sidecar, that logins can be
+//! rotated, and that another login can make a backup.
+
+use std::process::Command;
 
 use pawl_backends::postgres::{PostgresConfig, PostgresMode, SchemaName, schema_sql};
 use pawl_e2e::{
     harness::acquire_request,
-    server::postgres::{PostgresOptions, PostgresServer},
+    pages::code_block,
+    server::{
+        pgbouncer::PgBouncer,
+        postgres::{PostgresOptions, PostgresServer},
+    },
 };
 use pawl_lock::backend::ErrorCategory;
 
@@ -130,10 +136,18 @@ async fn no_statement_finds_the_operators_of_another_role() {
         ));
     }
 
-    let config = config_of(&server, "victim");
-    assert_locking_works(config.clone()).await;
-    open_backend(config).backend.check().await.unwrap();
-    assert!(loot(&server).is_empty());
+    // Behind a pooler, the sidecar cannot set the search path for its whole session.
+    let pooler = PgBouncer::start(&server, "transaction", 2);
+
+    for url in [server.url(), pooler.url()] {
+        let mut config = as_user(config_at(&url, PostgresMode::Row), "victim", "");
+        // The pooler logs in as another role.
+        config.trusted_roles = vec!["victim".to_owned()];
+
+        assert_locking_works(config.clone()).await;
+        open_backend(config).backend.check().await.unwrap();
+        assert!(loot(&server).is_empty(), "{url}");
+    }
 
     server.sql("SET ROLE victim; SELECT extract(epoch FROM now()) * 2");
     assert_eq!(loot(&server), ["secret"], "the trap does not work");
@@ -167,6 +181,33 @@ async fn the_next_login_locks_and_dumps_and_the_first_can_be_dropped() {
             &["--username=second", "--file=/dev/null"],
         );
         server.sql("DROP ROLE first");
+    }
+}
+
+#[tokio::test]
+async fn another_login_can_dump_the_database_after_either_documented_grant() {
+    for remedy in ["pg_read_all_data", "SELECT ON ALL TABLES"] {
+        let server = PostgresServer::start(PostgresOptions::default());
+        server.sql("CREATE ROLE backup LOGIN; CREATE ROLE app LOGIN");
+        server.sql("GRANT CREATE ON DATABASE postgres TO app");
+        let dump = || {
+            let arguments = ["--username=backup", &server.url()];
+            Command::new("pg_dump").args(arguments).output().unwrap()
+        };
+        assert!(dump().status.success());
+
+        assert_locking_works(config_of(&server, "app")).await;
+        let error = String::from_utf8(dump().stderr).unwrap();
+        assert!(
+            error.contains("permission denied for schema pawl"),
+            "{error}"
+        );
+
+        server.sql(&code_block("docs/backends/postgres.md", remedy));
+        assert!(dump().status.success(), "{remedy}");
+
+        // A new connection still trusts the schema.
+        assert_locking_works(config_of(&server, "app")).await;
     }
 }
 
