@@ -166,34 +166,39 @@ async fn a_webhook_that_blocks_the_label_causes_an_event() {
     wait_for_leader(&harness, Some("a")).await;
 }
 
-/// The tenant has more pods than the operator polls at a time, and each poll takes a full timeout.
-#[tokio::test]
-#[ignore = "creates 400 pods"]
-async fn silent_pods_do_not_delay_the_label_of_another_namespace() {
-    let redis = start_redis(&[]);
-    let harness = OperatorHarness::new().await;
-    let _operator = harness.start_serving_operator().await;
-    let node = run_two_pods(&harness, &redis.url()).await;
+mod alone {
+    use super::*;
 
-    let never_accepts = TcpListener::bind("127.0.0.1:0").await.unwrap();
-    let address = never_accepts.local_addr().ok();
-    let tenant = create_group(&harness, "tenant", &redis.url()).await;
-    for number in 0..400 {
-        let name = format!("silent-{number}");
-        tenant.create_pod(&name, POLICY_NAME, address).await;
+    /// The tenant has more pods than the operator polls at a time, and each poll takes a full
+    /// timeout.
+    #[tokio::test]
+    #[ignore = "creates 400 pods"]
+    async fn silent_pods_do_not_delay_the_label_of_another_namespace() {
+        let redis = start_redis(&[]);
+        let harness = OperatorHarness::new().await;
+        let _operator = harness.start_serving_operator().await;
+        let node = run_two_pods(&harness, &redis.url()).await;
+
+        let never_accepts = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = never_accepts.local_addr().ok();
+        let tenant = create_group(&harness, "tenant", &redis.url()).await;
+        for number in 0..400 {
+            let name = format!("silent-{number}");
+            tenant.create_pod(&name, POLICY_NAME, address).await;
+        }
+
+        let mut delays = Vec::new();
+        for pod in node.pods.iter().cycle().take(7) {
+            let (lease, _) = acquire(&pod.sidecar, KEY, WAIT).await;
+            let granted_at = Instant::now();
+            wait_for_leader(&harness, Some(&pod.name)).await;
+            delays.push(granted_at.elapsed());
+            call(&pod.sidecar, "DELETE", &lease, "").await;
+        }
+
+        delays.sort();
+        println!("the label followed the lock after {delays:?}");
+        let median = delays[delays.len() / 2];
+        assert!(median < Duration::from_secs(2), "{delays:?}");
     }
-
-    let mut delays = Vec::new();
-    for pod in node.pods.iter().cycle().take(7) {
-        let (lease, _) = acquire(&pod.sidecar, KEY, WAIT).await;
-        let granted_at = Instant::now();
-        wait_for_leader(&harness, Some(&pod.name)).await;
-        delays.push(granted_at.elapsed());
-        call(&pod.sidecar, "DELETE", &lease, "").await;
-    }
-
-    delays.sort();
-    println!("the label followed the lock after {delays:?}");
-    let median = delays[delays.len() / 2];
-    assert!(median < Duration::from_secs(2), "{delays:?}");
 }
