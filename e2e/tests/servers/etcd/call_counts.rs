@@ -122,7 +122,7 @@ mod alone {
     use super::*;
 
     #[tokio::test]
-    #[ignore = "runs 60 sidecars for half a minute"]
+    #[ignore = "runs 60 sidecars for a minute"]
     async fn idle_standbys_cause_little_traffic() {
         let server = EtcdServer::start();
         let measure = async |replicas| {

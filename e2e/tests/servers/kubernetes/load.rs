@@ -148,7 +148,7 @@ mod alone {
     }
 
     #[tokio::test]
-    #[ignore = "runs 30 sidecars for half a minute"]
+    #[ignore = "runs 30 sidecars for a minute"]
     async fn idle_standbys_cause_little_traffic() {
         let server = shared_server();
         let proxy = TcpProxy::start(server.port()).await;

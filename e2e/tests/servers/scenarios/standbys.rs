@@ -12,8 +12,8 @@ use pawl_e2e::{
 };
 use tokio::time::{Instant, sleep};
 
-/// How long it takes until every entry has the lifetime that suits the full queue.
-const WARM_UP: Duration = Duration::from_secs(13);
+/// How long a new queue takes to settle. Until then, many standbys still write their own entries.
+const WARM_UP: Duration = Duration::from_secs(30);
 
 /// Starts replicas that all request one key through `proxy`. Returns their traffic in kB/s.
 pub(crate) async fn idle_traffic(
@@ -41,7 +41,7 @@ pub(crate) async fn idle_traffic(
         .await;
     sleep(WARM_UP).await;
 
-    let seconds = std::env::var("PAWL_STANDBY_SECONDS").map_or(15, |text| text.parse().unwrap());
+    let seconds = std::env::var("PAWL_STANDBY_SECONDS").map_or(30, |text| text.parse().unwrap());
     let started_at = Instant::now();
     let before = proxy.forwarded_bytes();
     sleep(Duration::from_secs(seconds)).await;

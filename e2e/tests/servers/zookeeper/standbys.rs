@@ -13,7 +13,7 @@ mod alone {
     use super::*;
 
     #[tokio::test]
-    #[ignore = "runs 50 sidecars for half a minute"]
+    #[ignore = "runs 50 sidecars for a minute"]
     async fn idle_standbys_cause_little_traffic() {
         let server = ZookeeperServer::start(TICK);
         let proxy = TcpProxy::start(server.port()).await;
