@@ -71,7 +71,10 @@ def build_request(
     for name in options:
         if name not in LeaseOptions.__annotations__:
             known = ", ".join(LeaseOptions.__annotations__)
-            raise TypeError(f"unexpected keyword argument {name!r}; the options are {known}")
+            hint = f"the options are {known}"
+            if name == "timeout":
+                hint = "to limit the wait for a key, pass wait= to lock, locked or once"
+            raise TypeError(f"unexpected keyword argument {name!r}; {hint}")
 
     if permits is not None and (isinstance(permits, bool) or not isinstance(permits, int)):
         raise Invalid(f"permits must be an integer, but is {permits!r}", "invalid_field")

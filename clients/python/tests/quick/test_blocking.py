@@ -300,7 +300,9 @@ def test_a_key_is_a_valid_string(double, key):
 
 
 def test_a_misspelled_option_is_refused(double):
-    with pytest.raises(TypeError, match="'timeout'"):
+    with pytest.raises(TypeError, match=r"'maxhold'.*max_hold"):
+        pawl.Client(double).lock("k", maxhold=5)
+    with pytest.raises(TypeError, match=r"'timeout'.*wait="):
         pawl.Client(double).lock("k", timeout=5)
 
 

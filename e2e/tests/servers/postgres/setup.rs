@@ -204,10 +204,9 @@ async fn an_unprivileged_role_works_once_the_schema_is_created_for_it() {
 
     let error = expect_acquire_error(as_app(PostgresMode::Row), ErrorCategory::Config).await;
     assert!(error.to_string().contains("\"team_locks\""), "{error}");
-    assert!(
-        error.to_string().contains("docs/backends/postgres.md"),
-        "{error}"
-    );
+    for remedy in ["GRANT CREATE ON DATABASE", "docs/backends/postgres.md"] {
+        assert!(error.to_string().contains(remedy), "{error}");
+    }
 
     let sql = schema_sql(&schema);
     // The script can be run repeatedly.
