@@ -1,5 +1,5 @@
 //! Tests that one role of a database cannot act as another through the sidecar, that logins can be
-//! rotated, and that another login can make a backup.
+//! rotated, and that another login can make and restore a backup.
 
 use std::process::Command;
 
@@ -184,30 +184,57 @@ async fn the_next_login_locks_and_dumps_and_the_first_can_be_dropped() {
     }
 }
 
+/// The sidecar logs in as `schema_owner`. The other login owns the database and a table in it.
 #[tokio::test]
-async fn another_login_can_dump_the_database_after_either_documented_grant() {
-    for remedy in ["pg_read_all_data", "SELECT ON ALL TABLES"] {
+async fn each_documented_grant_allows_a_dump_and_only_membership_a_restore() {
+    let page = "docs/backends/postgres.md";
+
+    for (remedy, login, can_restore) in [
+        ("GRANT \"schema_owner\"", "application", true),
+        ("pg_read_all_data", "backup", false),
+        ("SELECT ON ALL TABLES", "backup", false),
+    ] {
         let server = PostgresServer::start(PostgresOptions::default());
-        server.sql("CREATE ROLE backup LOGIN; CREATE ROLE app LOGIN");
-        server.sql("GRANT CREATE ON DATABASE postgres TO app");
-        let dump = || {
-            let arguments = ["--username=backup", &server.url()];
-            Command::new("pg_dump").args(arguments).output().unwrap()
+        server.sql(&format!(
+            "CREATE ROLE schema_owner LOGIN; GRANT CREATE ON DATABASE postgres TO schema_owner;
+             CREATE ROLE {login} LOGIN; ALTER DATABASE postgres OWNER TO {login};
+             SET ROLE {login}; CREATE TABLE orders AS SELECT 42 AS id"
+        ));
+        let directory = tempfile::tempdir().unwrap();
+        let run = |line: &str| {
+            Command::new("sh")
+                .args(["-c", &line.replace("DATABASE", &server.url())])
+                .current_dir(&directory)
+                .env("PGUSER", login)
+                .output()
+                .unwrap()
         };
+        let dump = || run("pg_dump --clean --file dump.sql DATABASE");
         assert!(dump().status.success());
 
-        assert_locking_works(config_of(&server, "app")).await;
+        assert_locking_works(config_of(&server, "schema_owner")).await;
         let error = String::from_utf8(dump().stderr).unwrap();
         assert!(
             error.contains("permission denied for schema pawl"),
             "{error}"
         );
 
-        server.sql(&code_block("docs/backends/postgres.md", remedy));
+        server.sql(&code_block(page, remedy));
         assert!(dump().status.success(), "{remedy}");
 
-        // A new connection still trusts the schema.
-        assert_locking_works(config_of(&server, "app")).await;
+        server.sql("DELETE FROM orders");
+        let restore = run(&code_block(page, "dump.sql"));
+        assert_eq!(restore.status.success(), can_restore, "{restore:?}");
+        let is_restored = server.sql("SELECT id FROM orders") == ["42"];
+        assert_eq!(is_restored, can_restore, "{remedy}");
+
+        // A new connection still trusts the schema, and notices a restore.
+        if is_restored {
+            let sidecar = open_backend(config_of(&server, "schema_owner"));
+            sidecar.expect_busy(&acquire_request("paused")).await;
+            server.end_recovery_pause();
+        }
+        assert_locking_works(config_of(&server, "schema_owner")).await;
     }
 }
 
