@@ -55,6 +55,7 @@ sql 'INSERT INTO versions VALUES (42)'"#
     let run_count = 1;
     let job_waiters = 1;
     wait_for_run(kube, key, run_count, &job_selector, job_waiters);
+    assert_busy_job_is_not_retried(kube);
 
     // Let the cron job and the migration finish.
     sql(kube, &format!("INSERT INTO gates VALUES ('{key}')"));
@@ -162,19 +163,37 @@ fn adapt_pod_spec(pod: &mut Value, script: &str) {
     }
 }
 
+/// Returns the manifest of a Job from the `CronJob`.
+fn job_manifest(kube: &KubeCluster, name: &str) -> Value {
+    let create =
+        format!("create job {name} -n {NAMESPACE} --from=cronjob/report --dry-run=client -o json");
+    let job = kube.run(&create.split(' ').collect::<Vec<_>>());
+    serde_json::from_str(&job).unwrap()
+}
+
 /// Creates a Job with two pods from the `CronJob`, named as the controller would name it. Returns
 /// the name.
 fn start_job_with_two_pods(kube: &KubeCluster) -> &'static str {
     let name = "report-29000000";
-    let create =
-        format!("create job {name} -n {NAMESPACE} --from=cronjob/report --dry-run=client -o json");
-    let job = kube.run(&create.split(' ').collect::<Vec<_>>());
-    let mut job: Value = serde_json::from_str(&job).unwrap();
+    let mut job = job_manifest(kube, name);
 
     job["spec"]["parallelism"] = 2.into();
     job["spec"]["completions"] = 2.into();
     kube.apply(NAMESPACE, &job.to_string());
     name
+}
+
+/// Starts the next Job with a short wait, while an earlier one still holds the key.
+fn assert_busy_job_is_not_retried(kube: &KubeCluster) {
+    let name = "report-29001440";
+    let manifest = job_manifest(kube, name).to_string();
+    kube.apply(NAMESPACE, &manifest.replace(r#""-w","1h""#, r#""-w","5s""#));
+
+    let job = kube.wait_until("the job has failed", TIMEOUT_SECS, || {
+        let job = kube.get(&["job", "-n", NAMESPACE, name]);
+        has_condition(&job, "Failed").then_some(job)
+    });
+    assert_eq!(job["status"]["failed"], 1, "failed pods");
 }
 
 /// Deletes the pod that runs the command while `waiters` other pods wait, and waits until another
