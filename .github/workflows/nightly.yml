@@ -1,6 +1,7 @@
 name: Nightly
 
-# Runs all tests, and searches for bugs that take too long to find on every commit.
+# Runs all tests, and searches for bugs that take too long to find on every commit. That takes
+# over 1,000 runner minutes, so a scheduled run needs the repository variable RUN_NIGHTLY=true.
 on:
   schedule:
     - cron: "17 1 * * *"
@@ -15,6 +16,7 @@ env:
 jobs:
   search:
     name: make ${{ matrix.run }}
+    if: github.event_name != 'schedule' || vars.RUN_NIGHTLY == 'true'
     strategy:
       fail-fast: false
       matrix:
@@ -73,6 +75,7 @@ jobs:
 
   kind:
     name: make kind-test
+    if: github.event_name != 'schedule' || vars.RUN_NIGHTLY == 'true'
     runs-on: ubuntu-24.04
     timeout-minutes: 90
     steps:
