@@ -20,6 +20,7 @@ const EXTRA_METADATA: &str = r#"  labels:
   annotations:
     helm.sh/resource-policy: keep
     argocd.argoproj.io/sync-options: Prune=false,Delete=false
+    kustomize.toolkit.fluxcd.io/prune: disabled
   {{- end }}
 "#;
 
@@ -69,6 +70,7 @@ fn the_values_control_whether_the_definition_is_rendered_and_kept() {
         json!({
             "helm.sh/resource-policy": "keep",
             "argocd.argoproj.io/sync-options": "Prune=false,Delete=false",
+            "kustomize.toolkit.fluxcd.io/prune": "disabled",
         })
     );
 
