@@ -209,7 +209,7 @@ async fn each_documented_grant_allows_a_dump_and_only_membership_a_restore() {
                 .output()
                 .unwrap()
         };
-        let dump = || run("pg_dump --clean --file dump.sql DATABASE");
+        let dump = || run("pg_dump --clean --if-exists --file dump.sql DATABASE");
         assert!(dump().status.success());
 
         assert_locking_works(config_of(&server, "schema_owner")).await;
