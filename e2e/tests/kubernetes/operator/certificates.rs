@@ -4,8 +4,8 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
-use k8s_openapi::api::{admissionregistration::v1::MutatingWebhookConfiguration, core::v1::Pod};
-use kube::api::{Api, Patch, PatchParams, PostParams};
+use k8s_openapi::api::core::v1::Pod;
+use kube::api::PostParams;
 use pawl_crds::LockPolicy;
 use pawl_kit::{admin::Readiness, clock::Clock};
 use pawl_operator::{
@@ -80,23 +80,11 @@ fn webhook_config() -> inject::WebhookConfig {
     }
 }
 
-/// Gives the webhook the longest timeout that Kubernetes allows, because a review can exceed the
-/// chart's 5 s on a busy machine. A wrong certificate fails a review whatever the timeout is.
-async fn raise_webhook_timeout(harness: &OperatorHarness) {
-    let hooks: Api<MutatingWebhookConfiguration> = Api::all(harness.client.clone());
-    let webhook = json!({"name": "inject.pawl.dev", "timeoutSeconds": 30});
-    let patch = Patch::Strategic(json!({"webhooks": [webhook]}));
-
-    hooks
-        .patch("00-pawl-inject", &PatchParams::default(), &patch)
-        .await
-        .unwrap();
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_review_fails_while_the_certificate_is_rotated() {
     let harness = OperatorHarness::new().await;
-    raise_webhook_timeout(&harness).await;
+    // A review can exceed the chart's 5 s on a busy machine. A wrong certificate still fails it.
+    harness.patch_webhook(json!({"timeoutSeconds": 30})).await;
 
     let readiness = Readiness::new();
     let registry = Registry::new();

@@ -125,12 +125,17 @@ impl OperatorHarness {
             .await
             .expect("the Service can be created");
 
+        self.patch_webhook(json!({"clientConfig": {"service": {
+            "name": "pawl-webhook", "namespace": NAMESPACE, "port": port, "path": "/inject",
+        }}}))
+        .await;
+    }
+
+    /// Merges `fields` into the chart's webhook.
+    pub(super) async fn patch_webhook(&self, mut fields: Value) {
         let hooks: Api<MutatingWebhookConfiguration> = Api::all(self.client.clone());
-        let patch = json!({"webhooks": [{
-            "name": "inject.pawl.dev", "clientConfig": {"service": {
-                "name": "pawl-webhook", "namespace": NAMESPACE, "port": port, "path": "/inject",
-            }},
-        }]});
+        fields["name"] = "inject.pawl.dev".into();
+        let patch = json!({"webhooks": [fields]});
 
         hooks
             .patch(

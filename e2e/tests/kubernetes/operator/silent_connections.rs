@@ -3,10 +3,7 @@
 use std::time::Duration;
 
 use k8s_openapi::api::admissionregistration::v1::MutatingWebhookConfiguration;
-use kube::{
-    Api,
-    api::{Patch, PatchParams},
-};
+use kube::Api;
 use pawl_e2e::{
     harness::wait_for,
     server::{
@@ -50,14 +47,11 @@ async fn deliver_policy(harness: &OperatorHarness, name: &str) {
 
 /// Removes the webhook's CA bundle, and waits until the operator has restored it.
 async fn reset_ca_bundle(harness: &OperatorHarness) {
-    let hooks: Api<MutatingWebhookConfiguration> = Api::all(harness.client.clone());
-    let webhook = json!({"name": "inject.pawl.dev", "clientConfig": {"caBundle": null}});
-    let patch = Patch::Strategic(json!({"webhooks": [webhook]}));
-    hooks
-        .patch(CONFIGURATION, &PatchParams::default(), &patch)
-        .await
-        .unwrap();
+    harness
+        .patch_webhook(json!({"clientConfig": {"caBundle": null}}))
+        .await;
 
+    let hooks: Api<MutatingWebhookConfiguration> = Api::all(harness.client.clone());
     wait_for("the CA bundle to be restored")
         .within(MAX_RECOVERY_TIME)
         .every(Duration::from_millis(200))
