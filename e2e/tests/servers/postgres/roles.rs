@@ -184,22 +184,25 @@ async fn the_next_login_locks_and_dumps_and_the_first_can_be_dropped() {
     }
 }
 
-/// The sidecar logs in as `schema_owner`. The other login owns the database and a table in it.
+/// The sidecar logs in as `schema_owner`. `application` owns the database and a table in it.
+/// `backup` owns nothing, so it is not a trusted role.
 #[tokio::test]
 async fn each_documented_grant_allows_a_dump_and_only_membership_a_restore() {
     let page = "docs/backends/postgres.md";
 
     for (remedy, login, can_restore) in [
         ("GRANT \"schema_owner\"", "application", true),
+        ("pg_read_all_data", "application", false),
         ("pg_read_all_data", "backup", false),
         ("SELECT ON ALL TABLES", "backup", false),
     ] {
         let server = PostgresServer::start(PostgresOptions::default());
-        server.sql(&format!(
+        server.sql(
             "CREATE ROLE schema_owner LOGIN; GRANT CREATE ON DATABASE postgres TO schema_owner;
-             CREATE ROLE {login} LOGIN; ALTER DATABASE postgres OWNER TO {login};
-             SET ROLE {login}; CREATE TABLE orders AS SELECT 42 AS id"
-        ));
+             CREATE ROLE application LOGIN; ALTER DATABASE postgres OWNER TO application;
+             CREATE ROLE backup LOGIN; SET ROLE application;
+             CREATE TABLE orders AS SELECT 42 AS id; GRANT SELECT ON orders TO backup",
+        );
         let directory = tempfile::tempdir().unwrap();
         let run = |line: &str| {
             Command::new("sh")
@@ -219,7 +222,7 @@ async fn each_documented_grant_allows_a_dump_and_only_membership_a_restore() {
             "{error}"
         );
 
-        server.sql(&code_block(page, remedy));
+        server.sql(&code_block(page, remedy).replace("backup", login));
         assert!(dump().status.success(), "{remedy}");
 
         server.sql("DELETE FROM orders");
