@@ -85,7 +85,7 @@ fn prefix_range(prefix: &str) -> Value {
 }
 
 impl EtcdServer {
-    /// Starts a server, and blocks until it accepts connections. May be called within a runtime.
+    /// Starts a server, and blocks until it serves requests. May be called within a runtime.
     ///
     /// # Panics
     /// If etcd is missing or fails to start.
@@ -98,6 +98,13 @@ impl EtcdServer {
     /// # Panics
     /// If etcd is missing or fails to start.
     pub fn start_with(options: EtcdOptions) -> Self {
+        let server = Self::spawn(options);
+        server.wait_for_first_election();
+        server
+    }
+
+    /// Starts a server on free ports, and blocks until it accepts connections.
+    fn spawn(options: EtcdOptions) -> Self {
         // Retry, because another process may bind one of the ports first.
         for _ in 0..5 {
             let dir = create_temp_dir(&options).expect("the directory can be created");
@@ -129,6 +136,17 @@ impl EtcdServer {
         }
 
         panic!("etcd failed to start");
+    }
+
+    /// Blocks until a new server serves requests. etcd opens its port earlier, before it has
+    /// created its files and elected a leader.
+    fn wait_for_first_election(&self) {
+        let start = Instant::now();
+        // Unlike a request, the log needs no client certificate.
+        while !self.log().contains("ready to serve client requests") {
+            assert!(start.elapsed() < SERVER_TIMEOUT, "etcd: {}", self.log());
+            thread::sleep(Duration::from_millis(10));
+        }
     }
 
     /// The port on 127.0.0.1 that clients connect to.

@@ -24,8 +24,7 @@ pub struct EtcdCluster {
 }
 
 impl EtcdCluster {
-    /// Starts `size` members, and blocks until they accept connections. May be called within a
-    /// runtime.
+    /// Starts `size` members, and blocks until they serve requests. May be called within a runtime.
     ///
     /// # Panics
     /// If etcd is missing or a member fails to start.
@@ -44,17 +43,19 @@ impl EtcdCluster {
 
         let others = (1..size).map(|_| free_port());
         let peers: Vec<u16> = std::iter::once(proxy.port()).chain(others).collect();
-        let members = (0..size).map(|member| {
-            EtcdServer::start_with(EtcdOptions {
+        let spawn_member = |member| {
+            EtcdServer::spawn(EtcdOptions {
                 member_ports: peers.clone(),
                 member_index: member,
                 peer_port: (member == 0).then_some(first_peer_port),
                 ..EtcdOptions::default()
             })
-        });
+        };
+        let members: Vec<_> = (0..size).map(spawn_member).collect();
+        members.iter().for_each(EtcdServer::wait_for_first_election);
 
         Self {
-            members: members.collect(),
+            members,
             proxy,
             runtime: Some(runtime),
         }
