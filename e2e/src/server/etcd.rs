@@ -65,12 +65,14 @@ pub struct EtcdServer {
 
 /// Creates the server's directory.
 ///
-/// A cluster keeps its data in memory, because a slow disk (during a build, for example) causes
-/// leader elections. This loses nothing, since the tests kill processes, not machines.
+/// The data is in memory, because a slow disk (during a build, for example) causes timeouts and
+/// leader elections. This loses nothing, since the tests kill processes, not machines. Without
+/// `PAWL_TEST_MEMORY`, a standalone server uses the disk, as the benchmarks require.
 fn create_temp_dir(options: &EtcdOptions) -> std::io::Result<TempDir> {
-    let memory_dir = std::env::var_os("PAWL_TEST_MEMORY").unwrap_or_else(|| "/dev/shm".into());
     let is_cluster = options.member_ports.len() > 1;
-    create_temp_dir_in_memory("pawl-etcd-", is_cluster.then_some(memory_dir))
+    let default_dir = is_cluster.then(|| "/dev/shm".into());
+    let memory_dir = std::env::var_os("PAWL_TEST_MEMORY").or(default_dir);
+    create_temp_dir_in_memory("pawl-etcd-", memory_dir)
 }
 
 /// Builds a range request for all keys with this prefix, which must end with `/`.
