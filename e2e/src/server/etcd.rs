@@ -38,6 +38,10 @@ const GRPC_NOT_FOUND: u32 = 5;
 /// How long a server may take to respond, even while a build loads the machine.
 const SERVER_TIMEOUT: Duration = Duration::from_mins(1);
 
+/// What etcd logs once it serves requests. It opens its port earlier, before it has created its
+/// files and elected a leader.
+const SERVING_MESSAGE: &str = "ready to serve client requests";
+
 /// Options for starting a server.
 #[derive(Clone, Debug, Default)]
 pub struct EtcdOptions {
@@ -65,8 +69,8 @@ pub struct EtcdServer {
 
 /// Creates the server's directory.
 ///
-/// The data is in memory, because a slow disk (during a build, for example) causes timeouts and
-/// leader elections. This loses nothing, since the tests kill processes, not machines. Without
+/// Prefers memory, because a slow disk (during a build, for example) causes timeouts and leader
+/// elections. This loses nothing, since the tests kill processes, not machines. Without
 /// `PAWL_TEST_MEMORY`, a standalone server uses the disk, as the benchmarks require.
 fn create_temp_dir(options: &EtcdOptions) -> std::io::Result<TempDir> {
     let is_cluster = options.member_ports.len() > 1;
@@ -100,13 +104,6 @@ impl EtcdServer {
     /// # Panics
     /// If etcd is missing or fails to start.
     pub fn start_with(options: EtcdOptions) -> Self {
-        let server = Self::spawn(options);
-        server.wait_for_first_election();
-        server
-    }
-
-    /// Starts a server on free ports, and blocks until it accepts connections.
-    fn spawn(options: EtcdOptions) -> Self {
         // Retry, because another process may bind one of the ports first.
         for _ in 0..5 {
             let dir = create_temp_dir(&options).expect("the directory can be created");
@@ -138,17 +135,6 @@ impl EtcdServer {
         }
 
         panic!("etcd failed to start");
-    }
-
-    /// Blocks until a new server serves requests. etcd opens its port earlier, before it has
-    /// created its files and elected a leader.
-    fn wait_for_first_election(&self) {
-        let start = Instant::now();
-        // Unlike a request, the log needs no client certificate.
-        while !self.log().contains("ready to serve client requests") {
-            assert!(start.elapsed() < SERVER_TIMEOUT, "etcd: {}", self.log());
-            thread::sleep(Duration::from_millis(10));
-        }
     }
 
     /// The port on 127.0.0.1 that clients connect to.
@@ -378,8 +364,9 @@ impl EtcdServer {
         self.dir.path().join("data")
     }
 
-    /// Starts the process and waits until it accepts connections. Returns `false` if it exits
-    /// instead.
+    /// Starts the process and waits until it serves requests. Returns `false` if it exits instead.
+    ///
+    /// A cluster member only has to accept connections, because it cannot serve without a quorum.
     fn launch(&self) -> bool {
         let peer_url = format!("http://127.0.0.1:{}", self.peer_port);
         let path = |name: &str| self.dir.path().join(name).display().to_string();
@@ -411,7 +398,8 @@ impl EtcdServer {
             format!("--name={}", name(member_index)),
             format!("--initial-cluster={cluster}"),
         ];
-        if member_ports.len() > 1 {
+        let is_cluster = member_ports.len() > 1;
+        if is_cluster {
             // Without room in memory, a cluster's data is on disk: see `create_temp_dir`.
             flags.push("--unsafe-no-fsync".to_owned());
         }
@@ -426,15 +414,27 @@ impl EtcdServer {
         flags.extend(self.options.flags.iter().cloned());
 
         let log = self.dir.path().join("etcd.log");
+        let earlier_starts = self.log().matches(SERVING_MESSAGE).count();
         let process = ChildProcess::start(ETCD, flags, &[], None, &log);
+        let is_ready = || {
+            if is_cluster {
+                TcpStream::connect((Ipv4Addr::LOCALHOST, self.port)).is_ok()
+            } else {
+                process.log().matches(SERVING_MESSAGE).count() > earlier_starts
+            }
+        };
 
         let start = Instant::now();
-        while TcpStream::connect((Ipv4Addr::LOCALHOST, self.port)).is_err() {
+        while !is_ready() {
             if process.has_exited() {
                 *self.process() = Some(process);
                 return false;
             }
-            assert!(start.elapsed() < SERVER_TIMEOUT, "etcd: {}", process.log());
+            assert!(
+                start.elapsed() < SERVER_TIMEOUT,
+                "etcd is not ready: {}",
+                process.log()
+            );
             thread::sleep(Duration::from_millis(10));
         }
 

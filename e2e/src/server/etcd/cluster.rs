@@ -1,6 +1,6 @@
 //! An etcd cluster with several members.
 
-use std::{sync::mpsc, time::Duration};
+use std::{sync::mpsc, thread, time::Duration};
 
 use serde_json::json;
 use tokio::{
@@ -8,7 +8,7 @@ use tokio::{
     time::{Instant, sleep, timeout},
 };
 
-use super::{EtcdOptions, EtcdServer, SERVER_TIMEOUT};
+use super::{EtcdOptions, EtcdServer, SERVER_TIMEOUT, SERVING_MESSAGE};
 use crate::server::{
     free_port,
     proxy::{ProxyFault, TcpProxy},
@@ -43,16 +43,22 @@ impl EtcdCluster {
 
         let others = (1..size).map(|_| free_port());
         let peers: Vec<u16> = std::iter::once(proxy.port()).chain(others).collect();
-        let spawn_member = |member| {
-            EtcdServer::spawn(EtcdOptions {
+        let start_member = |member| {
+            EtcdServer::start_with(EtcdOptions {
                 member_ports: peers.clone(),
                 member_index: member,
                 peer_port: (member == 0).then_some(first_peer_port),
                 ..EtcdOptions::default()
             })
         };
-        let members: Vec<_> = (0..size).map(spawn_member).collect();
-        members.iter().for_each(EtcdServer::wait_for_first_election);
+        let members: Vec<_> = (0..size).map(start_member).collect();
+
+        let start = Instant::now();
+        let is_serving = |member: &EtcdServer| member.log().contains(SERVING_MESSAGE);
+        while !members.iter().all(is_serving) {
+            assert!(start.elapsed() < SERVER_TIMEOUT, "there is no leader");
+            thread::sleep(Duration::from_millis(10));
+        }
 
         Self {
             members,
