@@ -259,7 +259,13 @@ async fn the_fence_rejects_late_writes() {
         )
         .await
     };
-    let (late, early) = tokio::join!(patch("4", "2s"), patch("5", "0s"));
+    let (late, early) = tokio::join!(patch("4", "2s"), async {
+        wait_until("the request is stalled", async || {
+            bank.get("/api/status").await.1["delayed"] == 1
+        })
+        .await;
+        patch("5", "0s").await
+    });
     assert_eq!((late.1["code"].as_str(), early.0), (Some("stale"), 200));
     assert_eq!(bank.get("/api/orders/o-1").await.1["callerToken"], 5);
 }

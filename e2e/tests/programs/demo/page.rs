@@ -230,7 +230,8 @@ async fn the_page_shows_lost_updates_and_lock_holders() {
     let dir = tempfile::tempdir().unwrap();
     let store = sqlite_store(dir.path());
     let (sidecar, _process) = start_sidecar(dir.path()).await;
-    let unlocked = ["--lock-mode", "none", "--think", "150ms"];
+    // The requests without a lock must overlap even on a busy machine.
+    let unlocked = ["--lock-mode", "none", "--think", "2s"];
     let locked = [
         "--sidecar",
         sidecar.as_str(),

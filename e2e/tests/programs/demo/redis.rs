@@ -48,7 +48,8 @@ async fn start_bank(
 async fn two_banks_with_separate_sidecars_exclude_each_other() {
     let dir = tempfile::tempdir().unwrap();
     let redis = RedisServer::start(RedisOptions::default());
-    let think = ["--think", "300ms"];
+    // The payments must overlap even on a busy machine.
+    let think = ["--think", "2s"];
     let (a, ..) = start_bank(dir.path(), &redis, "a", &think).await;
     let (b, ..) = start_bank(dir.path(), &redis, "b", &think).await;
 
