@@ -121,6 +121,7 @@ async fn a_starved_sidecar_never_overstates_an_expiry() {
     let mut last_token = 0;
     let start = Instant::now();
     let mut grants = 0;
+    let mut refusals = 0;
     while start.elapsed() < Duration::from_secs(12) {
         // Pile up idle connections, to exhaust the sidecar's file descriptors.
         idle_connections.extend(std::net::TcpStream::connect(sidecar.api));
@@ -141,7 +142,8 @@ async fn a_starved_sidecar_never_overstates_an_expiry() {
         let token = response.body["fencingToken"].as_u64().unwrap();
         assert!(token > last_token, "tokens must increase");
 
-        // The other sidecar must not get the key before the reported expiry.
+        // The other sidecar must not get the key before the reported expiry. On a busy machine, its
+        // call may time out instead of being refused.
         let valid_for_ms = response.body["expiresInMs"].as_u64().unwrap()
             + response.body["waitedMs"].as_u64().unwrap();
         let next = call(
@@ -152,9 +154,10 @@ async fn a_starved_sidecar_never_overstates_an_expiry() {
         )
         .await;
         assert!(
-            next.status == 423 || requested_at.elapsed() >= Duration::from_millis(valid_for_ms),
+            next.status != 200 || requested_at.elapsed() >= Duration::from_millis(valid_for_ms),
             "two holders: {next:?}"
         );
+        refusals += u32::from(next.status == 423);
 
         last_token = next.body["fencingToken"]
             .as_u64()
@@ -169,6 +172,7 @@ async fn a_starved_sidecar_never_overstates_an_expiry() {
     stop.store(true, Ordering::Relaxed);
     quota.join().unwrap();
     assert!(grants > 3, "only {grants} grants");
+    assert!(refusals > 0, "the other sidecar never saw the holder");
 
     drop(idle_connections);
     let (lease, token) = acquire(&sidecar, "after", "").await;
