@@ -30,7 +30,7 @@ use super::{
     clock::ServerClock,
     config::{PostgresConfig, PostgresMode, SchemaName},
     errors::PostgresError,
-    query::{TextRow, query},
+    query::{DEFAULT_LOCK_TIMEOUT, TextRow, query},
     trust,
 };
 
@@ -98,7 +98,7 @@ pub(super) async fn accept_server(
         return Err(PostgresError::ReadOnly);
     }
     if server.has_tables {
-        trust::check(client, config).await?;
+        trust::check(client, config, DEFAULT_LOCK_TIMEOUT).await?;
     }
 
     Ok(AcceptedServer {

@@ -5,12 +5,14 @@
 //! act as that login. The *trusted* roles may: the login itself, the database's owner, superusers,
 //! and the roles that the policy names.
 
+use std::time::Duration;
+
 use tokio_postgres::Client;
 
 use super::{
     config::PostgresConfig,
     errors::{PostgresError, sanitize_message},
-    query::query,
+    query::query_with_lock_timeout,
 };
 
 /// Selects a role that is not trusted but controls code in the schema, and what it controls. This
@@ -89,8 +91,15 @@ const SET_SHARED_OWNER_SQL: &str = "
       ), current_user)), true)";
 
 /// Fails if a role that is not trusted controls code in the schema. A missing schema passes.
-pub(super) async fn check(client: &Client, config: &PostgresConfig) -> Result<(), PostgresError> {
-    let rows = query(client, &fill_in(UNTRUSTED_ROLE_SQL, config)).await?;
+///
+/// Reading a trigger's condition locks its table, for which this waits up to `lock_timeout`.
+pub(super) async fn check(
+    client: &Client,
+    config: &PostgresConfig,
+    lock_timeout: Duration,
+) -> Result<(), PostgresError> {
+    let sql = fill_in(UNTRUSTED_ROLE_SQL, config);
+    let rows = query_with_lock_timeout(client, lock_timeout, &sql).await?;
     let Some(row) = rows.first() else {
         return Ok(());
     };

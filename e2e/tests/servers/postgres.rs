@@ -15,6 +15,7 @@ mod hints;
 mod holds;
 mod limits;
 mod listening;
+mod locked_tables;
 mod lossless;
 mod maintenance;
 mod manual_install;

@@ -264,6 +264,31 @@ pub(super) fn run_during_transaction(
     })
 }
 
+/// Runs `scenario` while another transaction keeps the locks that `statement` takes.
+pub(super) async fn during_transaction(
+    server: &Arc<PostgresServer>,
+    statement: &str,
+    scenario: impl Future<Output = ()>,
+) {
+    const SLEEPER: &str = "FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+    let sql = format!("BEGIN; {statement}; SELECT pg_sleep(60)");
+    let transaction = thread::spawn({
+        let server = Arc::clone(server);
+        move || server.try_sql(&sql)
+    });
+    wait_for("the transaction to take its locks")
+        .until(async || server.sql(&format!("SELECT count(*) {SLEEPER}")) == ["1"])
+        .await;
+
+    scenario.await;
+
+    assert_eq!(
+        server.sql(&format!("SELECT pg_cancel_backend(pid) {SLEEPER}")),
+        ["t"]
+    );
+    transaction.join().unwrap().unwrap_err();
+}
+
 /// Runs the `GRANT` statements for the sidecar's login in `docs/backends/postgres.md` one at a
 /// time, as an administrator would.
 pub(super) fn grant_documented_rights(server: &PostgresServer, schema: &str, role: &str) {

@@ -4,7 +4,7 @@ use std::{fs, process::Command, sync::Arc, thread};
 
 use pawl_backends::postgres::{PostgresMode, SCHEMA_REVISION, SchemaName, schema_sql};
 use pawl_e2e::{
-    harness::{acquire_request, assert_extended, wait_for},
+    harness::{acquire_request, assert_extended},
     server::{
         pgbouncer::PgBouncer,
         postgres::{PostgresOptions, PostgresServer},
@@ -14,8 +14,8 @@ use pawl_lock::backend::{BusyReason, CallOutcome, ErrorCategory};
 use tempfile::TempDir;
 
 use super::fixture::{
-    MODES, as_user, assert_locking_works, config_at, expect_acquire_error, grant_documented_rights,
-    open_backend,
+    MODES, as_user, assert_locking_works, config_at, during_transaction, expect_acquire_error,
+    grant_documented_rights, open_backend,
 };
 
 const EARLIER: i32 = SCHEMA_REVISION - 1;
@@ -39,31 +39,6 @@ fn start_server_with(revision: i32, min_revision: i32) -> PostgresServer {
 
 fn installed_revision(server: &PostgresServer) -> i32 {
     server.sql("SELECT pawl.revision()")[0].parse().unwrap()
-}
-
-/// Runs `scenario` while another transaction keeps the locks that `statement` takes.
-async fn during_transaction(
-    server: &Arc<PostgresServer>,
-    statement: &str,
-    scenario: impl Future<Output = ()>,
-) {
-    const SLEEPER: &str = "FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
-    let sql = format!("BEGIN; {statement}; SELECT pg_sleep(60)");
-    let transaction = thread::spawn({
-        let server = Arc::clone(server);
-        move || server.try_sql(&sql)
-    });
-    wait_for("the transaction to take its locks")
-        .until(async || server.sql(&format!("SELECT count(*) {SLEEPER}")) == ["1"])
-        .await;
-
-    scenario.await;
-
-    assert_eq!(
-        server.sql(&format!("SELECT pg_cancel_backend(pid) {SLEEPER}")),
-        ["t"]
-    );
-    transaction.join().unwrap().unwrap_err();
 }
 
 #[tokio::test]
