@@ -1,0 +1,162 @@
+//! Tests of when the supervisor checks a backend's health.
+
+use std::time::Duration;
+
+use pawl_lock::backend::{CallOutcome, ErrorCategory};
+
+use super::harness::{Harness, ScriptedResponse, run_tasks, with_harness};
+use crate::{engine::AcquireOptions, metrics::BackendOperation};
+
+const SPEC: &str = "{backend: {memory: {}}, lease: {ttl: 10s, retain: 0s}}";
+const FAILURE: ScriptedResponse =
+    ScriptedResponse::Fail(ErrorCategory::Unavailable, CallOutcome::NotApplied);
+
+fn check_count(harness: &Harness) -> u64 {
+    harness.script.calls(BackendOperation::Check)
+}
+
+fn is_backend_ready(harness: &Harness) -> bool {
+    harness.status()["policies"][0]["conditions"][1]["status"] == "True"
+}
+
+/// Starts an acquire of a new key, and lets a second pass.
+async fn call_for_a_second(harness: &Harness) {
+    let key = format!("k{}", harness.engine.clock().now().as_nanos());
+    let _waiter = harness.begin_acquire(&key, AcquireOptions::default());
+    // These steps are coarser than those of `advance`, because the tests last for minutes.
+    for _ in 0..4 {
+        harness.jump_clock(Duration::from_millis(250));
+        run_tasks().await;
+    }
+}
+
+/// Makes a call every second until `condition` holds, and returns how many seconds that took.
+async fn seconds_until(harness: &Harness, condition: impl Fn() -> bool) -> u32 {
+    for seconds in 0..60 {
+        if condition() {
+            return seconds;
+        }
+        call_for_a_second(harness).await;
+    }
+    panic!("the condition did not hold within a minute");
+}
+
+async fn seconds_until_next_check(harness: &Harness) -> u32 {
+    let before = check_count(harness);
+    seconds_until(harness, || check_count(harness) > before).await
+}
+
+async fn count_checks_in_a_minute(harness: &Harness) -> u64 {
+    let before = check_count(harness);
+    for _ in 0..60 {
+        call_for_a_second(harness).await;
+    }
+    check_count(harness) - before
+}
+
+#[test]
+fn failed_calls_request_checks_with_a_backoff() {
+    with_harness(SPEC, async |harness| {
+        harness.script.set(BackendOperation::Acquire, FAILURE);
+
+        let checks = count_checks_in_a_minute(&harness).await;
+        assert!((5..=9).contains(&checks), "{checks} checks");
+    });
+}
+
+#[test]
+fn a_slow_check_starts_a_long_backoff() {
+    with_harness(SPEC, async |harness| {
+        harness.script.set(BackendOperation::Acquire, FAILURE);
+        harness.set_latency(BackendOperation::Check, Duration::from_secs(3));
+
+        let checks = count_checks_in_a_minute(&harness).await;
+        assert!((3..=5).contains(&checks), "{checks} checks");
+    });
+}
+
+#[test]
+fn successful_calls_request_few_checks_while_all_checks_time_out() {
+    with_harness(SPEC, async |harness| {
+        harness
+            .script
+            .set(BackendOperation::Check, ScriptedResponse::Hang);
+        count_checks_in_a_minute(&harness).await;
+
+        // Without a backoff there would be ten a minute. The retries are random.
+        let mut checks = 0;
+        for _ in 0..3 {
+            checks += count_checks_in_a_minute(&harness).await;
+        }
+        assert!(checks <= 22, "{checks} checks");
+    });
+}
+
+/// The recovery pause on Postgres relies on both times (see the SQL function `lost_until`).
+#[test]
+fn a_check_runs_every_30_seconds_and_a_failed_one_is_retried_promptly() {
+    with_harness(SPEC, async |harness| {
+        harness.advance_secs(1).await;
+        assert!(seconds_until_next_check(&harness).await <= 30);
+        assert_eq!(seconds_until_next_check(&harness).await, 30);
+
+        // The backoff of the requested checks delays neither.
+        harness.script.set(BackendOperation::Acquire, FAILURE);
+        harness.set_latency(BackendOperation::Check, Duration::from_secs(3));
+        seconds_until_next_check(&harness).await;
+        harness.script.set_all(&ScriptedResponse::Hang);
+
+        assert!(seconds_until_next_check(&harness).await <= 3 + 30);
+        let check_timeout = 5;
+        assert!(seconds_until_next_check(&harness).await <= check_timeout + 3);
+    });
+}
+
+#[test]
+fn the_status_of_a_distant_server_follows_an_outage_and_a_recovery() {
+    for outage in [FAILURE, ScriptedResponse::Hang] {
+        with_harness(SPEC, async |harness| {
+            let serve_from_afar = || {
+                let clock = harness.engine.clock().clone();
+                let round_trip = ScriptedResponse::Slow(clock, Duration::from_millis(300));
+                harness.script.set_all(&round_trip);
+                harness.set_latency(BackendOperation::Check, Duration::from_secs(2));
+            };
+            serve_from_afar();
+            seconds_until(&harness, || is_backend_ready(&harness)).await;
+
+            // A call times out after 2 s, and a check after 5 s.
+            harness.script.set_all(&outage);
+            let seconds = seconds_until(&harness, || !is_backend_ready(&harness)).await;
+            assert!(seconds <= 8, "{outage:?} was reported after {seconds} s");
+
+            // Let the backoff of the failed checks grow, and end the outage between two of them.
+            count_checks_in_a_minute(&harness).await;
+            seconds_until_next_check(&harness).await;
+            harness.advance_secs(4).await;
+
+            serve_from_afar();
+            let seconds = seconds_until(&harness, || is_backend_ready(&harness)).await;
+            assert!(seconds <= 5, "the recovery was reported after {seconds} s");
+        });
+    }
+}
+
+/// Otherwise all sidecars of a server would check it together from then on.
+#[test]
+fn the_check_after_a_recovery_comes_at_a_random_time() {
+    with_harness(SPEC, async |harness| {
+        let mut delays = Vec::new();
+        for _ in 0..8 {
+            harness.script.set_all(&FAILURE);
+            seconds_until(&harness, || !is_backend_ready(&harness)).await;
+            harness.script.set_all(&ScriptedResponse::Forward);
+            seconds_until(&harness, || is_backend_ready(&harness)).await;
+
+            delays.push(seconds_until_next_check(&harness).await);
+        }
+
+        delays.sort_unstable();
+        assert!(delays[7] - delays[0] > 1, "{delays:?}");
+    });
+}
