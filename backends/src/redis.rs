@@ -397,7 +397,9 @@ impl Backend for RedisBackend {
     }
 
     async fn renew(&self, request: &RenewRequest) -> Result<RenewResponse, BackendError> {
-        self.record_ttl(request.ttl);
+        for manager in [&self.manager].into_iter().chain(&self.grant_manager) {
+            manager.record_renewal(request.ttl.as_duration());
+        }
         self.renewals.renew(request).await
     }
 

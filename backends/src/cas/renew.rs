@@ -29,7 +29,7 @@ impl<S: Store> CasBackend<S> {
         let started_at = self.now();
 
         if !S::IS_LOCAL {
-            self.store.record_ttl(ttl);
+            self.store.record_renewal(ttl);
             // Record this before any write, because a write whose response is lost may still attach
             // the hold to the heartbeat.
             self.local.record_renewal_start(key, hold, ttl);

@@ -307,6 +307,11 @@ pub trait Store: Send + Sync + 'static {
         let _ = ttl;
     }
 
+    /// Like [`Self::record_ttl`], for a hold that is about to be renewed.
+    fn record_renewal(&self, ttl: Duration) {
+        let _ = ttl;
+    }
+
     /// Returns whether a watch is certain to report every change to this record, or else to report
     /// its own failure through [`StoreWatcher::on_watches_lost`]. If not, renewals read the record
     /// periodically.

@@ -6,17 +6,28 @@ use futures::{StreamExt as _, stream::FuturesUnordered};
 #[cfg(target_os = "macos")]
 use pawl_darwin::set_retransmission_timeout;
 use rustix::net::sockopt;
-use tokio::{net::TcpStream, time::sleep};
+use tokio::{
+    net::TcpStream,
+    time::{sleep, timeout},
+};
 
 /// How many keepalive probes may go unanswered before TCP closes the connection.
 const KEEPALIVE_PROBES: u32 = 3;
+
+/// How long a connect may take, however long the whole dial may. The kernel retries ever less
+/// often, so a longer wait would notice late that the network is back.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long an address may stay silent before the next one is tried too (RFC 8305, section 5).
 const ATTEMPT_DELAY: Duration = Duration::from_millis(250);
 
 /// Connects to the first of a host's addresses that accepts, or returns the last error. A silent
-/// address only delays the next one. The caller must apply a timeout. Cancel safe.
+/// address only delays the next one. Cancel safe.
 pub(crate) async fn connect(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
+    timeout(CONNECT_TIMEOUT, connect_to_any(addresses)).await?
+}
+
+async fn connect_to_any(addresses: &[SocketAddr]) -> io::Result<TcpStream> {
     let mut untried = addresses.iter().copied();
     let mut attempts = FuturesUnordered::new();
     let mut last_error = io::ErrorKind::AddrNotAvailable.into();

@@ -2,10 +2,7 @@
 
 use std::{fmt, io, net::SocketAddr, time::Duration};
 
-use tokio::{
-    net::{TcpStream, UnixStream},
-    time::timeout,
-};
+use tokio::net::{TcpStream, UnixStream};
 use tokio_postgres::{
     Config,
     config::{Host, SslMode},
@@ -18,8 +15,6 @@ use crate::connection::{
     tcp::{self, TcpTimeouts},
 };
 
-/// How long a TCP connect to a server may take.
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The port of a server for which the URL gives none.
 const DEFAULT_PORT: u16 = 5432;
 
@@ -170,7 +165,7 @@ async fn connect_tcp(addresses: &[SocketAddr], shortest_ttl: Duration) -> io::Re
         keepalive_interval: Duration::from_secs(1),
     };
 
-    let stream = timeout(CONNECT_TIMEOUT, tcp::connect(addresses)).await??;
+    let stream = tcp::connect(addresses).await?;
     timeouts.apply(&stream)?;
     Ok(stream)
 }

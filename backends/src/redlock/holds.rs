@@ -66,7 +66,7 @@ pub(super) async fn renew(
 ) -> Result<RenewResponse, BackendError> {
     let start = nodes.clock.now();
     let quorum = nodes.quorum;
-    nodes.record_ttl(request.ttl);
+    nodes.record_renewal(request.ttl);
 
     let request = Arc::new(request.clone());
     let proposed_token = Some(nodes.propose_token());

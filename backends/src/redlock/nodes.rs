@@ -81,6 +81,13 @@ impl NodeSet {
         }
     }
 
+    /// Like [`Self::record_ttl`], for a hold that is about to be renewed.
+    pub(super) fn record_renewal(&self, ttl: Ttl) {
+        for node in &self.members {
+            node.manager().record_renewal(ttl.as_duration());
+        }
+    }
+
     /// Closes all connections, and returns whether it did. They stay open if a node does not report
     /// its uptime, because the age of its connection is then the only evidence that it has run for
     /// long enough to vote.

@@ -10,7 +10,7 @@ use tokio::{
     },
     sync::mpsc,
     task::JoinSet,
-    time::{Instant, sleep_until},
+    time::{Instant, sleep, sleep_until},
 };
 
 /// The simulated round-trip time. It is much longer than the rest of a call takes, even on a busy
@@ -49,6 +49,23 @@ impl LatencyProxy {
         request_delay: Duration,
         response_delay: Duration,
     ) -> Self {
+        Self::launch(upstream, Duration::ZERO, request_delay, response_delay).await
+    }
+
+    /// Starts a proxy that only delays the start of each connection, as a slow handshake does.
+    ///
+    /// # Panics
+    /// If no port is free.
+    pub async fn start_with_first_delay(upstream: u16, delay: Duration) -> Self {
+        Self::launch(upstream, delay, Duration::ZERO, Duration::ZERO).await
+    }
+
+    async fn launch(
+        upstream: u16,
+        first_delay: Duration,
+        request_delay: Duration,
+        response_delay: Duration,
+    ) -> Self {
         let listener = TcpListener::bind(("127.0.0.1", 0))
             .await
             .expect("there is a free port");
@@ -67,7 +84,10 @@ impl LatencyProxy {
 
                     let (from_client, to_client) = client.into_split();
                     let (from_server, to_server) = server.into_split();
-                    connections.spawn(forward(from_client, to_server, request_delay));
+                    connections.spawn(async move {
+                        sleep(first_delay).await;
+                        forward(from_client, to_server, request_delay).await;
+                    });
                     connections.spawn(forward(from_server, to_client, response_delay));
                 }
             }

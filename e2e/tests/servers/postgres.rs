@@ -37,6 +37,7 @@ mod setup;
 mod sidecars;
 mod silent_connections;
 mod slow_commits;
+mod slow_server;
 mod split_pool;
 mod standby_waits;
 mod tls;

@@ -218,6 +218,10 @@ impl Store for ZookeeperStore {
         self.connections.record_ttl(ttl);
     }
 
+    fn record_renewal(&self, ttl: Duration) {
+        self.connections.record_renewal(ttl);
+    }
+
     // A server sends a change notification before its response to any later write, such as a
     // heartbeat write.
     fn has_reliable_watch(&self, name: &RecordName) -> bool {

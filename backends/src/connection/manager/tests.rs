@@ -9,6 +9,8 @@ use super::*;
 struct FakeCluster {
     dials: AtomicU32,
     is_down: AtomicBool,
+    /// Whether a dial takes much longer than a probe. Otherwise it is faster.
+    is_overloaded: AtomicBool,
 }
 
 impl Dialer for FakeCluster {
@@ -23,6 +25,9 @@ impl Dialer for FakeCluster {
     async fn dial(&self, _: usize, _: &CancellationToken) -> Result<u32, BackendError> {
         let number = self.dials.fetch_add(1, Ordering::Relaxed);
         sleep(Duration::from_millis(10)).await;
+        if self.is_overloaded.load(Ordering::Relaxed) {
+            sleep(Duration::from_secs(5)).await;
+        }
         if self.is_down.load(Ordering::Relaxed) {
             return Err(error(ErrorCategory::Connection, CallOutcome::Unknown));
         }
@@ -30,6 +35,7 @@ impl Dialer for FakeCluster {
     }
 
     async fn probe(_: &OpenConnection<u32>) -> bool {
+        sleep(Duration::from_millis(15)).await;
         true
     }
 }
@@ -123,6 +129,59 @@ async fn a_slow_connection_is_reused_while_no_other_can_be_opened() {
     assert!(!connection.is_in_use());
 
     assert_eq!(**manager.connection().await.unwrap(), 0);
+}
+
+/// Returns a manager whose first connection has gone silent, and whose dials are slow.
+async fn overloaded_manager() -> ConnectionManager<FakeCluster> {
+    let manager = new_manager();
+    let connection = manager.connection().await.unwrap();
+    let cluster = manager.dialer();
+    cluster.is_overloaded.store(true, Ordering::Relaxed);
+
+    let slow_response = sleep(Duration::from_secs(2));
+    connection.track_response(slow_response).await;
+    assert!(connection.is_slow());
+    manager
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_connection_is_reused_if_it_responds_during_the_dial() {
+    let manager = overloaded_manager().await;
+    assert_eq!(**manager.connection().await.unwrap(), 0);
+
+    sleep(Duration::from_mins(1)).await;
+    assert_eq!(**manager.connection().await.unwrap(), 0);
+    assert_eq!(manager.dialer().dials.load(Ordering::Relaxed), 2);
+}
+
+#[tokio::test(start_paused = true)]
+async fn after_a_slow_dial_only_a_renewal_replaces_a_connection_early() {
+    let manager = new_manager();
+    let cluster = manager.dialer();
+    cluster.is_overloaded.store(true, Ordering::Relaxed);
+    let connection = manager.connection().await.unwrap();
+    let ttl = Duration::from_secs(10);
+    let slow_call = || connection.track_response(sleep(ttl / 2));
+
+    manager.record_ttl(ttl);
+    slow_call().await;
+    assert!(connection.is_in_use());
+
+    manager.record_renewal(ttl);
+    slow_call().await;
+    assert!(connection.is_slow());
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_slow_connection_that_is_discarded_during_the_dial_is_not_reused() {
+    let manager = overloaded_manager().await;
+    let discard = async {
+        sleep(Duration::from_millis(5)).await;
+        manager.discard_if_silent();
+    };
+
+    let (connection, ()) = tokio::join!(manager.connection(), discard);
+    assert_eq!(**connection.unwrap(), 1);
 }
 
 #[tokio::test(start_paused = true)]

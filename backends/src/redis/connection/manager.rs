@@ -1,8 +1,11 @@
 //! The connection manager for a Redis endpoint, and its dialer.
 
-use std::sync::{
-    Arc,
-    atomic::{AtomicBool, Ordering},
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
 };
 
 use pawl_kit::secrets::Fingerprint;
@@ -11,42 +14,64 @@ use pawl_lock::{
     backend::{CallOutcome, ErrorCategory},
 };
 use redis::Cmd;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{
     ChannelSubscription, RedisConnection, RedisEndpoint, RedisSocket, SentinelClient,
-    ServerAddress, SubscriptionEvent, dial::connect,
+    ServerAddress, ServerKind, SubscriptionEvent, dial::connect,
 };
 use crate::{
-    connection::manager::{self, Dialer},
+    connection::{
+        manager::{self, Dialer},
+        response_timeout::ResponseTimeout,
+    },
     redis::errors::RedisBackendError,
 };
+
+/// How often a dial that takes long checks that its server is still the Sentinels' primary.
+const PRIMARY_RECHECK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// Manages at most one connection to a Redis server.
 pub type RedisConnectionManager = manager::ConnectionManager<RedisDialer>;
 
-/// Dials an endpoint within its `connect_timeout`. For Sentinels, it looks up the primary first.
+/// Dials an endpoint. For Sentinels, it looks up the primary first.
 pub struct RedisDialer {
     endpoint: RedisEndpoint,
     subscription: Option<ChannelSubscription>,
     has_connected: AtomicBool,
+    response_timeout: Arc<ResponseTimeout>,
 }
 
 impl RedisConnectionManager {
     /// Creates a manager that connects on its first call.
     pub fn new(endpoint: RedisEndpoint, subscription: Option<ChannelSubscription>) -> Self {
+        let response_timeout = Arc::default();
         let dialer = RedisDialer {
             endpoint,
             subscription,
             has_connected: AtomicBool::new(false),
+            response_timeout: Arc::clone(&response_timeout),
         };
-        Self::with_dialer(dialer, Arc::default())
+        Self::with_dialer(dialer, response_timeout)
     }
 
     /// Returns the endpoint that this manager dials.
     pub fn endpoint(&self) -> &RedisEndpoint {
         &self.dialer().endpoint
+    }
+}
+
+impl RedisDialer {
+    /// Returns how long the next dial may take. That never grows for a node of a Cluster, because
+    /// only a failed dial makes a call look for the node that has replaced it.
+    fn dial_timeout(&self) -> Duration {
+        let initial = self.endpoint.connect_timeout;
+        if self.endpoint.tls.is_some() && self.endpoint.kind == ServerKind::Standalone {
+            self.response_timeout.for_tls_dial(initial, Instant::now())
+        } else {
+            initial
+        }
     }
 }
 
@@ -64,7 +89,10 @@ impl Dialer for RedisDialer {
         _: usize,
         closed: &CancellationToken,
     ) -> Result<RedisSocket, BackendError> {
-        let endpoint = &self.endpoint;
+        let endpoint = &RedisEndpoint {
+            connect_timeout: self.dial_timeout(),
+            ..self.endpoint.clone()
+        };
         let is_reconnect = self.has_connected.load(Ordering::Relaxed);
         let is_muted = Arc::new(AtomicBool::new(is_reconnect));
         let subscription = self.subscription.clone();
@@ -131,7 +159,13 @@ async fn connect_to_primary(
         address: sentinels.find_primary().await?.address,
         ..endpoint.clone()
     };
-    let connection = connect(&endpoint, subscription, closed).await?;
+    let connection = tokio::select! {
+        connection = connect(&endpoint, subscription, closed) => connection?,
+        () = wait_until_replaced(sentinels, &endpoint.address) => {
+            let message = format!("the Sentinels have replaced the primary {}", endpoint.name());
+            return Err(RedisBackendError::new(ErrorCategory::Unavailable, CallOutcome::NotApplied, message));
+        }
+    };
 
     // During a failover, a Sentinel may still report the old primary after it has become a replica.
     if !connection.is_primary().await {
@@ -148,4 +182,15 @@ async fn connect_to_primary(
     }
 
     Ok(connection)
+}
+
+/// Waits until the Sentinels report another primary. Cancel safe.
+async fn wait_until_replaced(sentinels: &SentinelClient, primary: &ServerAddress) {
+    loop {
+        sleep(PRIMARY_RECHECK_INTERVAL).await;
+        let found = sentinels.find_primary().await;
+        if found.is_ok_and(|found| found.address.name() != primary.name()) {
+            return;
+        }
+    }
 }

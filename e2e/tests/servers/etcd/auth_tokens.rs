@@ -13,8 +13,8 @@ use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
 use super::fixture::{
-    attempt_with_ttl_secs, config, enable_auth, login, queued_attempt_with_ttl_secs, spawn_backend,
-    start_server,
+    attempt_with_ttl_secs, config, count_logins, enable_auth, login, queued_attempt_with_ttl_secs,
+    spawn_backend, start_server,
 };
 
 /// How long an auth token is valid. It cannot be much shorter, because a login takes more than a
@@ -87,11 +87,6 @@ fn start_server_with_jwt(auth_token_ttl: Duration) -> (EtcdServer, TempDir) {
 async fn holds_and_queue_entries_survive_an_expired_jwt() {
     let (server, _key_dir) = start_server_with_jwt(AUTH_TOKEN_TTL);
     assert_auth_token_expiry_is_harmless(&server).await;
-}
-
-async fn count_logins(server: &EtcdServer) -> u64 {
-    let metric = "grpc_server_started_total{grpc_method=\"Authenticate\"";
-    server.counter(metric).await
 }
 
 /// Many concurrent renewals find that the auth token has expired. One of them logs in, and none

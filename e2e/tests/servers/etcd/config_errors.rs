@@ -21,8 +21,10 @@ use tokio::{
 };
 
 use super::fixture::{
-    attempt_with_ttl_secs, config, enable_auth, login, spawn_backend, spawn_backend_at,
+    attempt_with_ttl_secs, call_as_root, config, enable_auth, login, spawn_backend,
+    spawn_backend_at,
 };
+use crate::scenarios::slow_handshakes;
 
 /// The error says that the server is not etcd, and the backend does not flood the server with
 /// connections.
@@ -122,23 +124,9 @@ async fn a_wrong_login_is_refused_with_its_reason() {
     let granted = app.expect_granted(&hold).await;
 
     // Changing the roles invalidates the auth token, so the backend has to log in again.
-    add_role(&server).await;
+    call_as_root(&server, "auth/role/add", &json!({"name": "late"})).await;
     app.expect_released(&hold, granted.token).await;
     app.expect_granted(&attempt_with_ttl_secs(10)).await;
-}
-
-/// Adds a role as the administrator, which changes the revision of the auth store.
-async fn add_role(server: &EtcdServer) {
-    let login = json!({"name": "root", "password": "r"});
-    let response = server.call("auth/authenticate", &login).await;
-    let auth_token = response["token"].as_str().unwrap();
-    let url = format!("{}/v3/auth/role/add", server.url());
-
-    let added = std::process::Command::new("curl")
-        .args(["-sf", "-H", &format!("Authorization: {auth_token}")])
-        .args(["-d", r#"{"name":"late"}"#, &url])
-        .status();
-    assert!(added.unwrap().success());
 }
 
 /// TLS works with a client certificate. If the certificate is missing, or only one side uses TLS,
@@ -182,6 +170,27 @@ async fn tls_needs_the_right_certificates() {
         let error = sidecar.expect_error(&attempt_with_ttl_secs(10)).await;
         assert!(error.to_string().contains(reason), "{reason}: {error}");
     }
+}
+
+#[tokio::test]
+async fn a_slow_handshake_gets_more_time() {
+    let server = EtcdServer::start_with(EtcdOptions {
+        tls: true,
+        ..EtcdOptions::default()
+    });
+    let identity = server.issue_client_identity("app");
+    let tls = server.authority().client_config(Some(&identity));
+    let open = |port| {
+        spawn_backend(EtcdConfig {
+            tls: Some(Arc::new(move || Ok(Arc::clone(&tls)))),
+            ..config(format!("https://127.0.0.1:{port}"))
+        })
+    };
+
+    // Each dial has two connections.
+    let delay = Duration::from_millis(1_600);
+    let connections = slow_handshakes::count_connections(server.port(), delay, open).await;
+    assert!((3..=6).contains(&connections), "{connections} connections");
 }
 
 #[tokio::test]

@@ -16,7 +16,7 @@ use pawl_e2e::{
 };
 use pawl_kit::{clock::Clock, secrets::Secret};
 use pawl_lock::{BackendToken, backend::AcquireRequest};
-use serde_json::json;
+use serde_json::{Value, json};
 use tokio::time::timeout;
 
 /// Starts a server with additional command-line flags.
@@ -60,6 +60,25 @@ pub(super) async fn enable_auth_for(server: &EtcdServer, prefix: &str) {
     }
 
     server.call("auth/enable", &json!({})).await;
+}
+
+/// Calls a method of the JSON gateway as the administrator, after [`enable_auth`].
+pub(super) async fn call_as_root(server: &EtcdServer, method: &str, body: &Value) {
+    let login = json!({"name": "root", "password": "r"});
+    let response = server.call("auth/authenticate", &login).await;
+    let auth_token = response["token"].as_str().unwrap();
+    let url = format!("{}/v3/{method}", server.url());
+
+    let called = std::process::Command::new("curl")
+        .args(["-sf", "-H", &format!("Authorization: {auth_token}")])
+        .args(["-d", &body.to_string(), &url])
+        .output();
+    assert!(called.unwrap().status.success());
+}
+
+pub(super) async fn count_logins(server: &EtcdServer) -> u64 {
+    let metric = "grpc_server_started_total{grpc_method=\"Authenticate\"";
+    server.counter(metric).await
 }
 
 pub(crate) fn config(url: impl Into<String>) -> EtcdConfig {

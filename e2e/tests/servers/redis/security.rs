@@ -24,7 +24,7 @@ use serde_json::json;
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
-use crate::scenarios::confined_logins::assert_only_the_namespace_shop_can_lock;
+use crate::scenarios::{confined_logins::assert_only_the_namespace_shop_can_lock, slow_handshakes};
 
 use super::fixture::{
     attempt, documented_acl_rules, is_lease_alive, open_backend, open_backend_at, start_server,
@@ -85,6 +85,23 @@ async fn tls_and_plain_text_are_distinguished() {
 
     let encrypted = server.tls_url().replace("rediss:", "redis:");
     assert_tls_error(&open_backend_at(encrypted), "tls_expected").await;
+}
+
+#[tokio::test]
+async fn a_slow_handshake_gets_more_time() {
+    let authority = CertificateAuthority::new("ours");
+    let server = start_tls_server(None, authority.issue(&["127.0.0.1"]));
+    let open = |port| {
+        open_with_tls(
+            format!("rediss://127.0.0.1:{port}"),
+            authority.client_config(None),
+        )
+    };
+
+    // A failed handshake is followed by a connection that tests for plain text.
+    let delay = Duration::from_millis(1_500);
+    let connections = slow_handshakes::count_connections(server.tls_port(), delay, open).await;
+    assert!((3..=5).contains(&connections), "{connections} connections");
 }
 
 /// This matches `redis-cli --tls --cacert server.crt`.

@@ -21,7 +21,7 @@ use pawl_e2e::{
     stalls::StallMeter,
 };
 use pawl_lock::backend::ErrorCategory;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::fixture::{
     attempt, documented_acl_rules, login, open_backend, sentinel_config, sentinel_spec,
@@ -294,6 +294,46 @@ async fn without_a_sentinel_an_acquire_fails_with_the_reason() {
         nodes.iter().any(|node| error.to_string().contains(node)),
         "{error}"
     );
+}
+
+/// The dials to a frozen primary time out, so that the one during the failover may take 20 s.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_failover_ends_a_long_dial_to_the_former_primary() {
+    let authority = Arc::new(CertificateAuthority::new("ours"));
+    let set = SentinelSet::start_with(SentinelOptions {
+        down_after: LONG_DOWN_AFTER,
+        authority: Some(Arc::clone(&authority)),
+        ..SentinelOptions::default()
+    });
+    let client = authority.client_config(Some(&authority.issue(&["sidecar"])));
+    let mut config = RedisConfig::new("");
+    config.tls = Some(TlsSource::new(move || Ok(Arc::clone(&client))));
+    config.sentinel = Some(SentinelConfig {
+        nodes: set.tls_addresses(),
+        ..sentinel_config(&set)
+    });
+    let sidecar = open_backend(config);
+
+    let (primary, _) = set.pair().wait_until_synced();
+    primary.pause();
+    let start = Instant::now();
+    while start.elapsed() < Duration::from_secs(15) {
+        sidecar.expect_error(&attempt()).await;
+        sleep(Duration::from_millis(100)).await;
+    }
+
+    // Start the next dial, after the backoff.
+    sleep(Duration::from_millis(1_100)).await;
+    let hold = attempt();
+    let dial = timeout(Duration::from_secs(1), sidecar.backend.acquire(&hold));
+    assert!(dial.await.is_err());
+
+    set.promote_replica();
+    let promoted_at = Instant::now();
+    let stalls = StallMeter::start();
+    sidecar.acquire_until_granted(&hold).await;
+    let took = promoted_at.elapsed();
+    assert!(took < Duration::from_secs(10) + stalls.total(), "{took:?}");
 }
 
 /// The servers and the Sentinels require client certificates. They have separate users, each with

@@ -9,6 +9,7 @@ use pawl_e2e::{
 };
 
 use super::fixture::{TICK, attempt, config, spawn_backend, unique_scope};
+use crate::scenarios::slow_handshakes;
 
 fn tls_config(port: u16, tls: Arc<rustls::ClientConfig>) -> ZookeeperConfig {
     ZookeeperConfig {
@@ -51,4 +52,20 @@ async fn mutual_tls_works_and_mismatches_are_explained() {
             })
             .await;
     }
+}
+
+#[tokio::test]
+async fn a_slow_handshake_gets_more_time() {
+    let authority = CertificateAuthority::new("Test");
+    let identity = authority.issue(&["127.0.0.1"]);
+    let (_server, port) =
+        ZookeeperServer::start_with_tls(TICK, &identity, &authority.certificate());
+    let tls = authority.client_config(Some(&authority.issue(&["sidecar"])));
+    let open = |port| spawn_backend(tls_config(port, Arc::clone(&tls)));
+    // The first handshakes of a JVM are slow by themselves.
+    open(port).acquire_until_granted(&attempt()).await;
+
+    let delay = Duration::from_millis(3_200);
+    let connections = slow_handshakes::count_connections(port, delay, open).await;
+    assert!((2..=3).contains(&connections), "{connections} connections");
 }

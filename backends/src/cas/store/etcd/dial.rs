@@ -90,12 +90,14 @@ impl EtcdEndpoint {
     /// Opens an HTTP/2 connection, which cancels `closed` when it ends.
     ///
     /// The member's version is checked first, so that a server that is not etcd is detected before
-    /// any call is sent to it. `step_timeout` applies to both steps together.
+    /// any call is sent to it. `step_timeout` applies to both steps together. The connection closes
+    /// if a ping gets no response within `ping_timeout`.
     pub(super) async fn dial(
         &self,
         tls: Option<&Arc<rustls::ClientConfig>>,
         server_clock: &ServerClock,
         step_timeout: Duration,
+        ping_timeout: Duration,
         closed: &CancellationToken,
     ) -> Result<Http2Connection, BackendError> {
         let connecting = timeout(step_timeout, async {
@@ -105,7 +107,7 @@ impl EtcdEndpoint {
             let (sender, connection) = http2::Builder::new(TokioExecutor::new())
                 .timer(TokioTimer::new())
                 .keep_alive_interval(KEEP_ALIVE_INTERVAL)
-                .keep_alive_timeout(step_timeout.max(MIN_KEEP_ALIVE_TIMEOUT))
+                .keep_alive_timeout(ping_timeout.max(MIN_KEEP_ALIVE_TIMEOUT))
                 .handshake(TokioIo::new(stream))
                 .await
                 .map_err(|error| self.unreachable_error(&error))?;

@@ -33,6 +33,9 @@ pub(super) struct RangeRequest {
     /// The maximum number of keys to return, or 0 for no limit.
     #[prost(int64, tag = "3")]
     pub(super) limit: i64,
+    /// Whether the member responds from its own state, which may be stale.
+    #[prost(bool, tag = "7")]
+    pub(super) serializable: bool,
     /// Whether the response omits the values.
     #[prost(bool, tag = "8")]
     pub(super) keys_only: bool,

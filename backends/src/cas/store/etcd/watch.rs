@@ -134,9 +134,9 @@ impl EtcdStore {
         // one on the base key.
         watches.start(None, self.scope_state.lock().base_key(), CURRENT_REVISION);
         let requests = stream::poll_fn(move |context| receiver.poll_recv(context));
-        let auth_token = connection.auth_token();
+        let auth_token = self.connections.auth_token();
         let mut responses = tokio::select! {
-            responses = connection.streaming(WATCH_METHOD, requests) => {
+            responses = connection.streaming(auth_token.clone(), WATCH_METHOD, requests) => {
                 responses.map_err(|status| errors::from_status(&connection.address(), &status))?
             }
             () = connection.out_of_use() => {
@@ -179,8 +179,8 @@ impl EtcdStore {
                         // A watch that is cancelled on creation may mean that the server rejected
                         // the stream's auth token.
                         if response.created {
-                            // A pending read may hold the login lock. It would not be polled during
-                            // the login below, so drop all reads first.
+                            // A pending read may hold the session's lock. It would not be polled
+                            // during the login below, so drop all reads first.
                             reads.clear();
                             self.connections.reauthenticate(connection, auth_token).await?;
                         }

@@ -14,7 +14,7 @@ use pawl_lock::{
     backend::{CallOutcome, ErrorCategory},
     record::{FloorRecord, RecordCodec as _, RecordVersion},
 };
-use tokio::time::timeout;
+use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::{
@@ -79,7 +79,13 @@ impl Dialer for ZookeeperDialer {
         member: usize,
         closed: &CancellationToken,
     ) -> Result<ZookeeperSession, BackendError> {
-        let step_timeout = self.response_timeout.for_setup_call(self.member_count());
+        let mut step_timeout = self.response_timeout.for_setup_call(self.member_count());
+        if self.config.tls.is_some() {
+            step_timeout = self
+                .response_timeout
+                .for_tls_dial(step_timeout, Instant::now());
+        }
+
         let server = &self.config.servers[member];
         let timed_out =
             |_| dial::connect_error(server, ErrorCategory::Timeout, "is not responding");

@@ -1,0 +1,98 @@
+//! Tests with a server that responds slowly, because it is overloaded or far away.
+
+use std::time::Duration;
+
+use futures::future::join_all;
+use pawl_backends::postgres::{PostgresMode, SchemaName, schema_sql};
+use pawl_e2e::{
+    harness::{acquire_request, key, ttl},
+    server::{
+        latency::LatencyProxy,
+        postgres::{PostgresOptions, PostgresServer, multi_host_url},
+        proxy::{ProxyFault, TcpProxy},
+    },
+    sidecar::{
+        SidecarProcess,
+        requests::{acquire, call},
+    },
+};
+use tokio::time::sleep;
+
+use super::fixture::{FROM_SIDECAR_SESSIONS, MODES, config_at, open_backend, spec};
+
+fn start_server_with_schema() -> PostgresServer {
+    let server = PostgresServer::start(PostgresOptions::default());
+    server.sql(&schema_sql(&SchemaName::default()));
+    server
+}
+
+/// A new session is expensive for the server, which has to fill its caches and compile Pawl's
+/// functions again.
+#[tokio::test]
+async fn a_session_that_responds_late_is_kept() {
+    let server = start_server_with_schema();
+    let proxy = TcpProxy::start(server.port()).await;
+    let mut config = config_at(&multi_host_url([proxy.port()]), PostgresMode::Advisory);
+    config.ttl = ttl(Duration::from_secs(3));
+    let sidecar = open_backend(config);
+    sidecar.acquire_until_granted(&acquire_request("k")).await;
+
+    let set_up_sessions = format!("SELECT pid {FROM_SIDECAR_SESSIONS} AND query ~ 'commit_as'");
+    let before = server.sql(&set_up_sessions);
+    let key = key("k");
+
+    for round in 1..=3 {
+        proxy.set_fault(ProxyFault::DelayAll);
+        let end_stall = async {
+            sleep(Duration::from_millis(1_500)).await;
+            proxy.set_fault(ProxyFault::None);
+        };
+        tokio::join!(sidecar.inspect(&key), end_stall);
+        sidecar.inspect(&key).await;
+
+        assert_eq!(server.sql(&set_up_sessions), before, "round {round}");
+    }
+}
+
+#[tokio::test]
+async fn a_dial_continues_while_the_server_responds() {
+    let server = start_server_with_schema();
+    let distance = LatencyProxy::start_with_delay(server.port(), Duration::from_millis(800)).await;
+    let proxy = TcpProxy::start(distance.port()).await;
+    let mut config = config_at(&multi_host_url([proxy.port()]), PostgresMode::Advisory);
+    config.ttl = ttl(Duration::from_secs(3));
+    let sidecar = open_backend(config);
+
+    // Only the first dial has a long timeout. The second takes more than the ttl in all.
+    for _ in 0..2 {
+        let before = proxy.accepted_count();
+        sidecar.inspect(&key("k")).await;
+
+        // The call itself is slow enough to start another dial.
+        assert!(proxy.accepted_count() - before <= 2);
+        sidecar.backend.disconnect();
+    }
+}
+
+/// A dial takes about 2 s here, so the silence must still be noticed early.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn a_lease_on_a_distant_server_survives_silent_connections() {
+    const TTL: Duration = Duration::from_secs(10);
+    let server = start_server_with_schema();
+    let distance = LatencyProxy::start_with_delay(server.port(), Duration::from_millis(400)).await;
+
+    join_all(MODES.map(async |mode| {
+        let proxy = TcpProxy::start(distance.port()).await;
+        let sidecar = SidecarProcess::start(&spec(&multi_host_url([proxy.port()]), mode)).await;
+        let (lease, _) = acquire(&sidecar, &format!("{mode:?}"), r#"{"wait":"20s"}"#).await;
+
+        for round in 0..2 {
+            proxy.set_fault(ProxyFault::StallExisting);
+            sleep(TTL).await;
+
+            let state = call(&sidecar, "GET", &lease, "").await;
+            assert_eq!(state.status, 200, "{mode:?}, round {round}: {state:?}");
+        }
+    }))
+    .await;
+}
