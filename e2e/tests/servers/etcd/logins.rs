@@ -17,6 +17,7 @@ use pawl_e2e::{
         etcd::{EtcdServer, cluster::EtcdCluster},
         proxy::TcpProxy,
     },
+    stalls::StallMeter,
 };
 use pawl_lock::backend::ErrorCategory;
 use serde_json::json;
@@ -24,7 +25,7 @@ use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _, copy},
     net::{TcpListener, TcpStream},
     task::JoinSet,
-    time::{sleep, timeout},
+    time::{Instant, sleep, timeout},
 };
 
 use super::fixture::{
@@ -144,6 +145,32 @@ async fn a_hold_survives_a_frozen_member_without_a_login() {
     assert_eq!(logins().await, before);
 }
 
+/// By default, a member forgets an auth token that it has not seen for five minutes.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_login_after_a_frozen_leader_is_in_time_for_a_renewal() {
+    let cluster = tokio::task::block_in_place(|| EtcdCluster::start(3));
+    let leader = cluster.leader().await;
+    enable_auth(leader).await;
+    let mut config = config_with_login(leader.url());
+    let followers = cluster.members().iter().map(EtcdServer::url);
+    config
+        .endpoints
+        .extend(followers.filter(|url| *url != leader.url()));
+    let sidecar = spawn_backend(config);
+    let hold = attempt_with_ttl_secs(10);
+    let granted = sidecar.acquire_until_granted(&hold).await;
+
+    set_password(leader, "a").await;
+    leader.pause();
+    let start = Instant::now();
+    let stalls = StallMeter::start();
+    assert_hold_survives(&sidecar, &hold, granted.token).await;
+
+    let took = start.elapsed();
+    let time_to_renew = hold.ttl.as_duration() * 2 / 3;
+    assert!(took < time_to_renew + stalls.total(), "{took:?}");
+}
+
 #[tokio::test]
 async fn a_login_that_has_timed_out_gets_more_time() {
     let server = EtcdServer::start();
@@ -156,6 +183,25 @@ async fn a_login_that_has_timed_out_gets_more_time() {
         .acquire_until_granted(&attempt_with_ttl_secs(10))
         .await;
     assert_eq!(proxy.take_login_count(), 2);
+}
+
+/// Two members accept connections but never complete a login, and must not use up the time of a
+/// lease.
+#[tokio::test]
+async fn each_member_is_tried_before_a_login_gets_more_time() {
+    let server = EtcdServer::start();
+    enable_auth(&server).await;
+    let stuck = SlowLoginProxy::start(&server, Duration::from_hours(1)).await;
+    let mut config = config_with_login(&stuck.url);
+    config.endpoints.extend([stuck.url.clone(), server.url()]);
+
+    let start = Instant::now();
+    let stalls = StallMeter::start();
+    let hold = attempt_with_ttl_secs(10);
+    spawn_backend(config).acquire_until_granted(&hold).await;
+
+    let took = start.elapsed();
+    assert!(took < Duration::from_secs(6) + stalls.total(), "{took:?}");
 }
 
 #[tokio::test]

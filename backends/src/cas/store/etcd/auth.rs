@@ -2,7 +2,7 @@
 //!
 //! etcd spends about 100 ms of CPU time on each login, and finishes that work even if the client
 //! has given up. So a new connection reuses the auth token, concurrent callers share one login, and
-//! a login that has timed out gives the next one more time.
+//! logins that have timed out give the next one more time.
 
 use std::{sync::Arc, time::Duration};
 
@@ -30,8 +30,8 @@ use crate::{Login, ValueSource};
 
 const AUTHENTICATE_METHOD: &str = "/etcdserverpb.Auth/Authenticate";
 
-/// The factor by which each timeout of a login extends the timeout of the next one. It is large,
-/// because the next login also has to wait for the abandoned ones of all sidecars.
+/// The factor by which the timeout of a login grows. It is large, because the next login also has
+/// to wait for the abandoned ones of all sidecars.
 const LOGIN_TIMEOUT_GROWTH: u32 = 10;
 /// The limit of that growth.
 const MAX_LOGIN_TIMEOUT: Duration = Duration::from_mins(1);
@@ -49,6 +49,7 @@ pub(super) struct Authenticator {
     login: ValueSource<Option<Login>>,
     /// A key that the user may read, to test an auth token.
     readable_key: Vec<u8>,
+    member_count: usize,
     state: Arc<Mutex<AuthState>>,
     /// The last login, and the task that completes it even if its callers are cancelled.
     last_login: Mutex<Option<(SharedLogin, JoinSet<()>)>>,
@@ -59,7 +60,7 @@ struct AuthState {
     /// The auth token from the last login, and the fingerprint of the credentials that it used.
     auth_token: Option<(AuthToken, Fingerprint)>,
     /// How many logins have timed out since the last successful one.
-    login_timeouts: u32,
+    login_timeouts: usize,
 }
 
 impl Authenticator {
@@ -67,6 +68,7 @@ impl Authenticator {
         Self {
             login: Arc::clone(&config.login),
             readable_key: keys::record_key(&config.scope, &RecordName::Floor),
+            member_count: config.endpoints.len(),
             state: Arc::default(),
             last_login: Mutex::default(),
         }
@@ -79,9 +81,11 @@ impl Authenticator {
         Some(auth_token.clone())
     }
 
-    /// Returns how long the next login may take.
+    /// Returns how long the next login may take. That grows only after a timeout for each member,
+    /// because until then another member may still be in time for a renewal.
     pub(super) fn login_timeout(&self, step_timeout: Duration) -> Duration {
-        let growth = LOGIN_TIMEOUT_GROWTH.saturating_pow(self.state.lock().login_timeouts);
+        let rounds = self.state.lock().login_timeouts / self.member_count;
+        let growth = LOGIN_TIMEOUT_GROWTH.saturating_pow(rounds.try_into().unwrap_or(u32::MAX));
         step_timeout.saturating_mul(growth).min(MAX_LOGIN_TIMEOUT)
     }
 
