@@ -14,8 +14,8 @@ use tokio::{
 /// How many keepalive probes may go unanswered before TCP closes the connection.
 const KEEPALIVE_PROBES: u32 = 3;
 
-/// How long a connect may take, however long the whole dial may. The kernel retries ever less
-/// often, so a longer wait would notice late that the network is back.
+/// The timeout of a TCP connect, even if that of the dial is longer. The kernel retries less and
+/// less often, so a longer wait would be slow to notice that the network is back.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long an address may stay silent before the next one is tried too (RFC 8305, section 5).

@@ -177,7 +177,7 @@ async fn a_slow_connection_that_is_discarded_during_the_dial_is_not_reused() {
     let manager = overloaded_manager().await;
     let discard = async {
         sleep(Duration::from_millis(5)).await;
-        manager.discard_if_silent();
+        manager.silent().unwrap().discard();
     };
 
     let (connection, ()) = tokio::join!(manager.connection(), discard);

@@ -60,7 +60,10 @@ impl SentinelClient {
         let found = self.find_primary().await?;
         let primary = found.address.name();
 
-        let connections = managers.iter().filter_map(|manager| manager.current());
+        // A silent connection would be put back into use if its server responds again.
+        let connections = managers
+            .iter()
+            .filter_map(|manager| manager.current().or_else(|| manager.silent()));
         for old in connections.filter(|connection| connection.server_name != primary) {
             tracing::info!(
                 from = %old.server_name,

@@ -1,5 +1,4 @@
-//! A TLS handshake is expensive for a server, which therefore needs long for it if all sidecars
-//! connect at once.
+//! TLS handshakes are expensive for a server, so they are slow when all sidecars connect at once.
 
 use std::time::Duration;
 
