@@ -34,6 +34,8 @@ pub(super) struct FinishedCheck {
     pub(super) was_requested: bool,
     pub(super) is_healthy: bool,
     pub(super) duration: Duration,
+    /// Whether a call has failed during the check.
+    pub(super) had_failed_call: bool,
 }
 
 /// When the next health check is due, and from when it can be requested.
@@ -41,6 +43,8 @@ pub(super) struct FinishedCheck {
 pub(super) struct CheckSchedule {
     pub(super) due_at: Instant,
     pub(super) requests_allowed_at: Instant,
+    /// Until when the server may be overloaded, so that only a broken connection requests a check.
+    pub(super) slow_until: Instant,
     /// The number of consecutive failed checks.
     failures: u32,
     /// The number of consecutive requested checks that have only confirmed the known health.
@@ -68,13 +72,15 @@ impl CheckSchedule {
     fn next_delay(&self, check: FinishedCheck, has_changed: bool) -> Duration {
         // The cause of an early check, such as a restart, has usually reached all sidecars at once.
         let may_be_in_step = check.was_requested || has_changed || check.duration > SLOW_CHECK;
+        let has_timed_out = check.duration >= MIN_CHECK_TIMEOUT;
 
         match self.failures {
             0 if may_be_in_step => with_jitter(CHECK_INTERVAL),
             0 => CHECK_INTERVAL,
-            // The server may be overloaded. The first failure is retried promptly even so, because
-            // the recovery pause on Postgres relies on that (see the SQL function `lost_until`).
-            2.. if check.duration >= MIN_CHECK_TIMEOUT => with_jitter(MAX_BACKOFF),
+            // The server may be overloaded, and the calls will notice when it recovers. The first
+            // failure is always retried promptly, because the recovery pause on Postgres relies on
+            // that (see the SQL function `lost_until`).
+            2.. if has_timed_out && check.had_failed_call => with_jitter(MAX_BACKOFF),
             failures => rand::rng().random_range(MIN_BACKOFF..=backoff(failures)),
         }
     }
@@ -88,21 +94,24 @@ impl CheckSchedule {
             self.requests_allowed_at = now;
         }
 
-        let mut delay = Duration::ZERO;
+        let slowdown = check
+            .duration
+            .saturating_sub(self.fastest.unwrap_or_default());
+        let slow_period = slowdown
+            .saturating_mul(BACKOFF_PER_SLOWDOWN)
+            .min(MAX_BACKOFF);
         if is_needless {
             self.needless_checks = self.needless_checks.saturating_add(1);
-            delay = backoff(self.needless_checks);
+            let delay = backoff(self.needless_checks).max(slow_period);
+            self.requests_allowed_at = now.saturating_add(with_jitter(delay));
         }
 
-        // Other checks may just have timed out in an outage, whose end must be noticed promptly.
-        if check.is_healthy || is_needless {
-            let fastest = self.fastest.unwrap_or_default();
-            let slowdown = check.duration.saturating_sub(fastest);
-            delay = delay.max(slowdown.saturating_mul(BACKOFF_PER_SLOWDOWN));
-        }
-
-        let allowed_at = now.saturating_add(with_jitter(delay.min(MAX_BACKOFF)));
-        self.requests_allowed_at = self.requests_allowed_at.max(allowed_at);
+        // A failed check may just have timed out in an outage, whose end must be noticed promptly.
+        self.slow_until = if check.is_healthy {
+            now.saturating_add(with_jitter(slow_period))
+        } else {
+            now
+        };
     }
 }
 

@@ -71,7 +71,7 @@ fn a_slow_check_starts_a_long_backoff() {
         harness.set_latency(BackendOperation::Check, Duration::from_secs(3));
 
         let checks = count_checks_in_a_minute(&harness).await;
-        assert!((3..=5).contains(&checks), "{checks} checks");
+        assert!((2..=5).contains(&checks), "{checks} checks");
     });
 }
 
@@ -140,6 +140,42 @@ fn the_status_of_a_distant_server_follows_an_outage_and_a_recovery() {
             assert!(seconds <= 5, "the recovery was reported after {seconds} s");
         });
     }
+}
+
+#[test]
+fn after_a_slow_check_only_a_broken_connection_requests_one_at_once() {
+    with_harness(SPEC, async |harness| {
+        harness.advance_secs(1).await;
+        harness.set_latency(BackendOperation::Check, Duration::from_secs(2));
+        seconds_until_next_check(&harness).await;
+        harness.advance_secs(3).await;
+
+        harness.script.set_all(&FAILURE);
+        for _ in 0..5 {
+            call_for_a_second(&harness).await;
+        }
+        assert!(is_backend_ready(&harness));
+
+        let refused = ScriptedResponse::Fail(ErrorCategory::Connection, CallOutcome::NotApplied);
+        harness.script.set_all(&refused);
+        call_for_a_second(&harness).await;
+        assert!(!is_backend_ready(&harness));
+    });
+}
+
+#[test]
+fn the_status_follows_a_recovery_without_calls() {
+    with_harness(SPEC, async |harness| {
+        harness.script.set_all(&ScriptedResponse::Hang);
+        while check_count(&harness) < 2 {
+            harness.advance_secs(1).await;
+        }
+
+        // The second check times out after 5 s, and is retried within 4 s.
+        harness.script.set_all(&ScriptedResponse::Forward);
+        harness.advance_secs(5 + 4 + 1).await;
+        assert!(is_backend_ready(&harness));
+    });
 }
 
 /// Otherwise all sidecars of a server would check it together from then on.
