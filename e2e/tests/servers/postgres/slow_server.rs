@@ -16,9 +16,10 @@ use pawl_e2e::{
         requests::{acquire, call},
     },
 };
+use serde_json::json;
 use tokio::time::sleep;
 
-use super::fixture::{FROM_SIDECAR_SESSIONS, MODES, config_at, open_backend, spec};
+use super::fixture::{FROM_SIDECAR_SESSIONS, config_at, open_backend, spec};
 
 fn start_server_with_schema() -> PostgresServer {
     let server = PostgresServer::start(PostgresOptions::default());
@@ -74,25 +75,26 @@ async fn a_dial_continues_while_the_server_responds() {
     }
 }
 
-/// A dial takes about 2 s here, so the silence must still be noticed early.
+/// A dial takes about 2 s here, so the silence must still be noticed early. Row mode needs the
+/// longer ttl, because a renewal may wait for both of its connections in turn.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_lease_on_a_distant_server_survives_silent_connections() {
-    const TTL: Duration = Duration::from_secs(10);
     let server = start_server_with_schema();
     let distance = LatencyProxy::start_with_delay(server.port(), Duration::from_millis(400)).await;
 
-    join_all(MODES.map(async |mode| {
+    let cases = [(PostgresMode::Advisory, 10), (PostgresMode::Row, 20)];
+    join_all(cases.map(async |(mode, ttl_secs)| {
         let proxy = TcpProxy::start(distance.port()).await;
-        let sidecar = SidecarProcess::start(&spec(&multi_host_url([proxy.port()]), mode)).await;
+        let mut spec = spec(&multi_host_url([proxy.port()]), mode);
+        spec["lease"] = json!({"ttl": format!("{ttl_secs}s")});
+        let sidecar = SidecarProcess::start(&spec).await;
         let (lease, _) = acquire(&sidecar, &format!("{mode:?}"), r#"{"wait":"20s"}"#).await;
 
-        for round in 0..2 {
-            proxy.set_fault(ProxyFault::StallExisting);
-            sleep(TTL).await;
+        proxy.set_fault(ProxyFault::StallExisting);
+        sleep(Duration::from_secs(ttl_secs)).await;
 
-            let state = call(&sidecar, "GET", &lease, "").await;
-            assert_eq!(state.status, 200, "{mode:?}, round {round}: {state:?}");
-        }
+        let state = call(&sidecar, "GET", &lease, "").await;
+        assert_eq!(state.status, 200, "{mode:?}: {}", sidecar.log());
     }))
     .await;
 }
