@@ -284,12 +284,16 @@ impl RedisBackend {
         })
     }
 
+    /// Returns the main connection manager, and the one for grants if there is one.
+    fn managers(&self) -> impl Iterator<Item = &RedisConnectionManager> {
+        [&self.manager].into_iter().chain(&self.grant_manager)
+    }
+
     /// Reports a ttl in use to both connection managers, whose response timeout is a fraction of
     /// the shortest ttl.
     fn record_ttl(&self, ttl: Ttl) {
-        self.manager.record_ttl(ttl.as_duration());
-        if let Some(grant_manager) = &self.grant_manager {
-            grant_manager.record_ttl(ttl.as_duration());
+        for manager in self.managers() {
+            manager.record_ttl(ttl.as_duration());
         }
     }
 
@@ -397,7 +401,7 @@ impl Backend for RedisBackend {
     }
 
     async fn renew(&self, request: &RenewRequest) -> Result<RenewResponse, BackendError> {
-        for manager in [&self.manager].into_iter().chain(&self.grant_manager) {
+        for manager in self.managers() {
             manager.record_renewal(request.ttl.as_duration());
         }
         self.renewals.renew(request).await
@@ -519,8 +523,7 @@ impl Backend for RedisBackend {
         Box::pin(async move {
             let _subscription = subscription;
 
-            let managers = [Some(&self.manager), self.grant_manager.as_ref()];
-            let managers: Vec<&RedisConnectionManager> = managers.into_iter().flatten().collect();
+            let managers: Vec<_> = self.managers().collect();
             let maintain_all =
                 futures::future::join_all(managers.iter().map(|manager| manager.maintain()));
 
