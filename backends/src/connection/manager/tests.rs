@@ -2,6 +2,8 @@
 
 use std::{future::pending, sync::atomic::AtomicBool};
 
+use tokio::time::sleep;
+
 use super::*;
 
 /// A fake cluster with two members. Each connection is just the sequence number of its dial.
