@@ -13,8 +13,8 @@ use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
 use super::fixture::{
-    attempt_with_ttl_secs, config, count_logins, enable_auth, login, queued_attempt_with_ttl_secs,
-    spawn_backend, start_server,
+    attempt_with_ttl_secs, config, config_with_login, count_logins, enable_auth, login,
+    queued_attempt_with_ttl_secs, spawn_backend, start_server,
 };
 
 /// How long an auth token is valid. It cannot be much shorter, because a login takes more than a
@@ -23,12 +23,7 @@ const AUTH_TOKEN_TTL: Duration = Duration::from_secs(4);
 
 async fn assert_auth_token_expiry_is_harmless(server: &EtcdServer) {
     enable_auth(server).await;
-    let spawn_with_login = || {
-        spawn_backend(EtcdConfig {
-            login: Arc::new(|| Ok(Some(login("app", "a")))),
-            ..config(server.url())
-        })
-    };
+    let spawn_with_login = || spawn_backend(config_with_login(server.url()));
     let a = spawn_with_login();
     let b = spawn_with_login();
     b.expect_event(|event| *event == BackendEvent::Resync).await;
@@ -96,10 +91,7 @@ async fn calls_with_an_expired_auth_token_share_one_login() {
     const HOLDS: usize = 200;
     let (server, _key_dir) = start_server_with_jwt(AUTH_TOKEN_TTL);
     enable_auth(&server).await;
-    let a = spawn_backend(EtcdConfig {
-        login: Arc::new(|| Ok(Some(login("app", "a")))),
-        ..config(server.url())
-    });
+    let a = spawn_backend(config_with_login(server.url()));
 
     let mut holds = Vec::new();
     for number in 0..HOLDS {

@@ -86,6 +86,14 @@ pub(crate) fn config(url: impl Into<String>) -> EtcdConfig {
     EtcdConfig::new(vec![url.into()], scope, Clock::system())
 }
 
+/// Returns a configuration for the user that [`enable_auth`] creates.
+pub(super) fn config_with_login(url: impl Into<String>) -> EtcdConfig {
+    EtcdConfig {
+        login: Arc::new(|| Ok(Some(login("app", "a")))),
+        ..config(url)
+    }
+}
+
 pub(super) fn login(username: &str, password: &str) -> Login {
     Login {
         username: username.to_owned(),

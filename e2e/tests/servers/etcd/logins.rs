@@ -29,8 +29,8 @@ use tokio::{
 };
 
 use super::fixture::{
-    assert_hold_survives, attempt_with_ttl_secs, call_as_root, config, count_logins, enable_auth,
-    login, spawn_backend,
+    assert_hold_survives, attempt_with_ttl_secs, call_as_root, config, config_with_login,
+    count_logins, enable_auth, login, spawn_backend,
 };
 
 /// How a login of the user `app` starts on the wire.
@@ -98,13 +98,6 @@ async fn forward(
     tokio::select! {
         result = requests => result,
         result = copy(&mut from_server, &mut to_client) => result.map(drop),
-    }
-}
-
-fn config_with_login(url: impl Into<String>) -> EtcdConfig {
-    EtcdConfig {
-        login: Arc::new(|| Ok(Some(login("app", "a")))),
-        ..config(url)
     }
 }
 

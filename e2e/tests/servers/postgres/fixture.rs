@@ -90,6 +90,12 @@ pub(super) fn spec(url: &str, mode: PostgresMode) -> Value {
     json!({"backend": {"postgres": {"url": url, "mode": format!("{mode:?}")}}})
 }
 
+pub(super) fn start_server_with_schema() -> PostgresServer {
+    let server = PostgresServer::start(PostgresOptions::default());
+    server.sql(&schema_sql(&SchemaName::default()));
+    server
+}
+
 /// Starts a primary and its synchronous standby.
 pub(super) fn start_synchronous_pair() -> [PostgresServer; 2] {
     let primary = PostgresServer::start(PostgresOptions::default());

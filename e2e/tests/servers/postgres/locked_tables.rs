@@ -3,21 +3,18 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::join_all;
-use pawl_backends::postgres::{PostgresConfig, PostgresMode, SchemaName, schema_sql};
+use pawl_backends::postgres::{PostgresConfig, PostgresMode};
 use pawl_e2e::{
     harness::{
         AcquireRequestExt as _, BackendHandle, TIMEOUT, abandon_request, acquire_request,
         done_request, release_request, renew_request, ttl, wait_for,
     },
-    server::{
-        pgbouncer::PgBouncer,
-        postgres::{PostgresOptions, PostgresServer},
-    },
+    server::{pgbouncer::PgBouncer, postgres::PostgresServer},
 };
 use pawl_lock::{BackendToken, backend::AcquireRequest};
 use tokio::time::timeout;
 
-use super::fixture::{config_at, during_transaction, open_backend};
+use super::fixture::{config_at, during_transaction, open_backend, start_server_with_schema};
 
 /// Returns the configurations for both modes, and for a pooler.
 fn configs(server: &PostgresServer, pooler: &PgBouncer) -> [PostgresConfig; 3] {
@@ -53,8 +50,7 @@ async fn make_all_calls(sidecar: &BackendHandle, hold: &AcquireRequest, token: B
 /// connection until the transaction ends.
 #[tokio::test]
 async fn no_statement_keeps_waiting_for_a_locked_table() {
-    let server = Arc::new(PostgresServer::start(PostgresOptions::default()));
-    server.sql(&schema_sql(&SchemaName::default()));
+    let server = Arc::new(start_server_with_schema());
     let tables = server.sql("SELECT tablename FROM pg_tables WHERE schemaname = 'pawl'");
     assert!(tables.len() >= 9, "{tables:?}");
 
@@ -92,8 +88,7 @@ async fn no_statement_keeps_waiting_for_a_locked_table() {
 
 #[tokio::test]
 async fn the_error_names_the_locked_table_as_a_cause() {
-    let server = Arc::new(PostgresServer::start(PostgresOptions::default()));
-    server.sql(&schema_sql(&SchemaName::default()));
+    let server = Arc::new(start_server_with_schema());
     let sidecar = open_backend(config_at(&server.url(), PostgresMode::Advisory));
 
     during_transaction(&server, "LOCK pawl.locks", async {

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use futures::future::join_all;
-use pawl_backends::postgres::{PostgresMode, SchemaName, schema_sql};
+use pawl_backends::postgres::PostgresMode;
 use pawl_e2e::{
     harness::{acquire_request, key, ttl},
     server::{
         latency::LatencyProxy,
-        postgres::{PostgresOptions, PostgresServer, multi_host_url},
+        postgres::multi_host_url,
         proxy::{ProxyFault, TcpProxy},
     },
     sidecar::{
@@ -19,13 +19,9 @@ use pawl_e2e::{
 use serde_json::json;
 use tokio::time::sleep;
 
-use super::fixture::{FROM_SIDECAR_SESSIONS, config_at, open_backend, spec};
-
-fn start_server_with_schema() -> PostgresServer {
-    let server = PostgresServer::start(PostgresOptions::default());
-    server.sql(&schema_sql(&SchemaName::default()));
-    server
-}
+use super::fixture::{
+    FROM_SIDECAR_SESSIONS, config_at, open_backend, spec, start_server_with_schema,
+};
 
 /// A new session is expensive for the server, which has to fill its caches and compile Pawl's
 /// functions again.
