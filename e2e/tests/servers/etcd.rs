@@ -15,4 +15,5 @@ mod race;
 mod records;
 mod server;
 mod sidecars;
+mod silent_connections;
 mod waiters;

@@ -15,6 +15,7 @@ pub(crate) mod race;
 pub(crate) mod shared_keys;
 mod shared_servers;
 pub(crate) mod slow_handshakes;
+pub(crate) mod stalls;
 pub(crate) mod standbys;
 
 /// Defines a test for each scenario, on a backend of [`shared_servers`].

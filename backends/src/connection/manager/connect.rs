@@ -20,7 +20,7 @@ use crate::connection::backoff;
 /// How many configuration errors are retried with the short backoff, if the server has accepted a
 /// connection before.
 const MAX_QUICK_RETRIES: u32 = 6;
-/// A dial that takes this long counts as slow.
+/// A dial that fails after this long counts as having timed out.
 const SLOW_DIAL: Duration = Duration::from_secs(1);
 
 impl<D: Dialer> ManagerInner<D> {
@@ -63,12 +63,7 @@ impl<D: Dialer> ManagerInner<D> {
         let has_responded = D::probe(&slow).await;
 
         // The response to an earlier call may have shown that the connection is unusable.
-        if !(has_responded && slow.is_slow()) {
-            return None;
-        }
-
-        self.response_timeout.record_slow_server(Instant::now());
-        Some(slow.revive())
+        (has_responded && slow.is_slow()).then(|| slow.revive())
     }
 
     /// Publishes a connection to callers, and monitors it until it goes silent or is dropped.
@@ -100,16 +95,12 @@ impl<D: Dialer> ManagerInner<D> {
 
             let start = Instant::now();
             let result = self.dialer.dial(member, &closed).await;
-            let was_slow = start.elapsed() >= SLOW_DIAL;
-            were_all_slow &= was_slow;
+            were_all_slow &= start.elapsed() >= SLOW_DIAL;
 
             match result {
                 Ok(connection) => {
                     debug!(connection = %label, member, "opened a connection");
                     self.response_timeout.reset_timed_out_attempts();
-                    if was_slow {
-                        self.response_timeout.record_slow_server(Instant::now());
-                    }
                     return Ok(OpenConnection::new(connection, label, &closed));
                 }
                 Err(error) => {

@@ -156,22 +156,22 @@ async fn a_slow_connection_is_reused_if_it_responds_during_the_dial() {
     assert_eq!(manager.dialer().dials.load(Ordering::Relaxed), 2);
 }
 
+/// Servers often stall before they fail.
 #[tokio::test(start_paused = true)]
-async fn after_a_slow_dial_only_a_renewal_replaces_a_connection_early() {
-    let manager = new_manager();
-    let cluster = manager.dialer();
+async fn silence_is_detected_early_after_a_stall_or_a_slow_dial() {
+    let after_stall = overloaded_manager().await;
+    let with_slow_dial = new_manager();
+    let cluster = with_slow_dial.dialer();
     cluster.is_overloaded.store(true, Ordering::Relaxed);
-    let connection = manager.connection().await.unwrap();
-    let ttl = Duration::from_secs(10);
-    let slow_call = || connection.track_response(sleep(ttl / 2));
 
-    manager.record_ttl(ttl);
-    slow_call().await;
-    assert!(connection.is_in_use());
+    for manager in [after_stall, with_slow_dial] {
+        let connection = manager.connection().await.unwrap();
+        let ttl = Duration::from_secs(10);
+        manager.record_ttl(ttl);
 
-    manager.record_renewal(ttl);
-    slow_call().await;
-    assert!(connection.is_slow());
+        connection.track_response(sleep(ttl / 3)).await;
+        assert!(connection.is_slow());
+    }
 }
 
 #[tokio::test(start_paused = true)]

@@ -22,6 +22,7 @@ use tokio::time::sleep;
 use super::fixture::{
     FROM_SIDECAR_SESSIONS, config_at, open_backend, spec, start_server_with_schema,
 };
+use crate::scenarios::stalls;
 
 /// A new session is expensive for the server, which has to fill its caches and compile Pawl's
 /// functions again.
@@ -49,6 +50,14 @@ async fn a_session_that_responds_late_is_kept() {
 
         assert_eq!(server.sql(&set_up_sessions), before, "round {round}");
     }
+}
+
+#[tokio::test]
+async fn silence_after_a_stall_is_noticed_promptly() {
+    let server = start_server_with_schema();
+    let proxy = TcpProxy::start(server.port()).await;
+    let config = config_at(&multi_host_url([proxy.port()]), PostgresMode::Advisory);
+    stalls::assert_silence_is_noticed_promptly(&proxy, &open_backend(config)).await;
 }
 
 #[tokio::test]

@@ -7,18 +7,20 @@ use pawl_backends::redis::RedisConfig;
 use pawl_crds::conditions::reasons;
 use pawl_e2e::{
     harness::{
-        AcquireRequestExt as _, BackendHandle, assert_extended, is_wakeup, release_request,
-        wait_for,
+        AcquireRequestExt as _, BackendHandle, assert_busy, assert_extended, is_wakeup,
+        release_request, wait_for,
     },
     server::{redis::RedisOptions, redis_cluster::RedisClusterSet},
+    stalls::StallMeter,
 };
 use pawl_lock::backend::{BackendEvent, CallOutcome, ErrorCategory};
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 
 use super::fixture::{
     HEAD_KEY, attempt, documented_acl_rules, login, open_backend, open_cluster_backend,
     start_server,
 };
+use crate::scenarios::stalls::STALL;
 
 fn open_with_seeds(nodes: Vec<String>) -> BackendHandle {
     open_cluster_backend(RedisConfig::new(""), nodes)
@@ -195,6 +197,41 @@ async fn the_replica_of_a_dead_node_serves_its_keys() {
     assert!(next.token > granted.token);
     let replica = &set.replicas()[owner];
     assert!(replica.call_count("evalsha") + replica.call_count("eval") > 0);
+}
+
+/// A sidecar that still waits for a frozen primary can get a second grant from it when it thaws.
+#[tokio::test]
+async fn a_primary_that_stalls_and_then_freezes_is_left_promptly() {
+    let set = RedisClusterSet::start(Duration::from_mins(1));
+    let (owner, _) = set.locate_key(HEAD_KEY);
+    let (primary, replica) = (&set.primaries()[owner], &set.replicas()[owner]);
+
+    let sidecar = open_with_seeds(set.addresses()).resending_after(Duration::from_secs(4));
+    let hold = attempt();
+    sidecar.acquire_until_granted(&hold).await;
+
+    primary.pause();
+    let end_stall = async {
+        sleep(STALL).await;
+        primary.resume();
+    };
+    let rival = attempt();
+    tokio::join!(sidecar.acquire_until_response(&rival), end_stall);
+    wait_for("the replica to have the hold")
+        .until(async || replica.run::<u64>(&["DBSIZE"]) > 0)
+        .await;
+
+    primary.pause();
+    let _: String = replica.run(&["CLUSTER", "FAILOVER", "TAKEOVER"]);
+    let start = Instant::now();
+    let stalls = StallMeter::start();
+    assert_busy(sidecar.acquire_until_response(&attempt()).await);
+
+    let took = start.elapsed();
+    assert!(
+        took < hold.ttl.as_duration() / 4 + stalls.total(),
+        "{took:?}"
+    );
 }
 
 #[tokio::test]

@@ -10,19 +10,21 @@ use pawl_backends::redis::{
     connection::{CredentialsSource, RedisCredentials, TlsSource},
 };
 use pawl_e2e::{
-    harness::{BackendHandle, wait_for},
+    harness::{BackendHandle, assert_extended, renew_request, wait_for},
     server::{
         certs::{CertificateAuthority, TlsIdentity, client_config_trusting},
+        proxy::{ProxyFault, TcpProxy},
         redis::{RedisOptions, RedisServer},
     },
     sidecar::{POLICY_NAME, SidecarProcess},
+    stalls::StallMeter,
 };
 use pawl_kit::secrets::Secret;
 use pawl_lock::backend::{CallOutcome, ErrorCategory};
 use rustls::ClientConfig;
 use serde_json::json;
 use tempfile::TempDir;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 use crate::scenarios::{confined_logins::assert_only_the_namespace_shop_can_lock, slow_handshakes};
 
@@ -102,6 +104,39 @@ async fn a_slow_handshake_gets_more_time() {
     let delay = Duration::from_millis(1_500);
     let connections = slow_handshakes::count_connections(server.tls_port(), delay, open).await;
     assert!((3..=5).contains(&connections), "{connections} connections");
+}
+
+/// A server hangs behind a load balancer, which then sends only new connections to its successor.
+#[tokio::test]
+async fn a_renewal_does_not_wait_long_for_a_handshake_that_hangs() {
+    let authority = CertificateAuthority::new("ours");
+    let server = start_tls_server(None, authority.issue(&["127.0.0.1"]));
+    let proxy = TcpProxy::start(server.tls_port()).await;
+    let url = format!("rediss://127.0.0.1:{}", proxy.port());
+    let sidecar = open_with_tls(url, authority.client_config(None));
+    let hold = attempt();
+    let granted = sidecar.acquire_until_granted(&hold).await;
+
+    // The outage lasts until the fourth dial, whose handshake would get 10 s if the timeout grew. A
+    // failed handshake is followed by a connection that tests for plain text.
+    let fourth_dial = proxy.accepted_count() + 7;
+    let renewal = renew_request(&hold, granted.token);
+    proxy.set_fault(ProxyFault::DelayAll);
+    wait_for("the fourth dial")
+        .within(Duration::from_mins(1))
+        .until(async || {
+            drop(timeout(Duration::from_millis(300), sidecar.backend.renew(&renewal)).await);
+            proxy.accepted_count() >= fourth_dial
+        })
+        .await;
+    proxy.set_fault(ProxyFault::StallExisting);
+    proxy.set_fault(ProxyFault::None);
+
+    let start = Instant::now();
+    let stalls = StallMeter::start();
+    assert_extended(sidecar.renew_until_response(&hold, granted.token).await);
+    let took = start.elapsed();
+    assert!(took < Duration::from_secs(6) + stalls.total(), "{took:?}");
 }
 
 /// This matches `redis-cli --tls --cacert server.crt`.

@@ -11,6 +11,7 @@ use pawl_e2e::{
 use tokio::time::{Instant, sleep, timeout};
 
 use super::fixture::{attempt, open_backend, open_backend_at, start_replica, start_server};
+use crate::scenarios::stalls;
 
 /// Opens a backend that reaches its server through `proxy`, and connects it.
 async fn connect_through(proxy: &TcpProxy) -> BackendHandle {
@@ -55,6 +56,13 @@ async fn a_renewal_survives_a_silent_connection() {
         a.expect_released(&hold, granted.token).await;
         assert_eq!(proxy.accepted_count(), connections + 1);
     }
+}
+
+#[tokio::test]
+async fn silence_after_a_stall_is_noticed_promptly() {
+    let server = start_server(&[]);
+    let proxy = TcpProxy::start(server.port()).await;
+    stalls::assert_silence_is_noticed_promptly(&proxy, &connect_through(&proxy).await).await;
 }
 
 /// An idle connection is probed, so that the next caller finds a working one.

@@ -16,6 +16,7 @@ use pawl_lock::{
 use tokio::time::{Instant, sleep, timeout};
 
 use super::fixture::{TICK, TTL, attempt, shared_server, spawn_backend_at, unique_scope};
+use crate::scenarios::stalls;
 
 #[tokio::test]
 async fn a_hold_survives_a_partition_shorter_than_the_ttl() {
@@ -114,6 +115,13 @@ async fn a_silent_connection_is_replaced() {
 
     assert!(stalled.elapsed() < TTL / 2, "{:?}", stalled.elapsed());
     assert!(proxy.accepted_count() > before);
+}
+
+#[tokio::test]
+async fn silence_after_a_stall_is_noticed_promptly() {
+    let proxy = TcpProxy::start(shared_server().port()).await;
+    let sidecar = spawn_backend_at(proxy.port(), &unique_scope());
+    stalls::assert_silence_is_noticed_promptly(&proxy, &sidecar).await;
 }
 
 /// The requests of an attempt are delayed on a connection that the sidecar has discarded, and
