@@ -74,14 +74,16 @@ impl BackendHealth {
 
     /// Returns whether the backend delivers hints. Among other things, hints tell this sidecar that
     /// another one is waiting for a key that it retains. Hints do not work through a connection
-    /// pooler, or without permission to publish and subscribe. They are assumed to work unless a
-    /// finding says otherwise.
-    pub(crate) fn delivers_hints(&self) -> bool {
+    /// pooler, or without permission to publish and subscribe. Returns `None` if there has been no
+    /// check, or if it has failed.
+    pub(crate) fn delivers_hints(&self) -> Option<bool> {
+        let (Self::Ready(findings) | Self::Unsafe(findings)) = self else {
+            return None;
+        };
+
         let no_hint_reasons = [reasons::HINTS_FORBIDDEN, reasons::POOLER_DETECTED];
-        !self
-            .findings()
-            .iter()
-            .any(|finding| no_hint_reasons.contains(&finding.reason))
+        let forbids_hints = |finding: &Finding| no_hint_reasons.contains(&finding.reason);
+        Some(!findings.iter().any(forbids_hints))
     }
 
     /// Returns all findings of the check, including those that are not fatal.

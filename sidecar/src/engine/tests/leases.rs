@@ -66,13 +66,25 @@ fn no_hold_is_retained_without_notifications() {
 
     harness.apply_policies(vec![settings("p", SPEC)]);
     harness.run(async |harness| {
+        let assert_not_retained = async || {
+            for _ in 0..3 {
+                let lease = harness.grant("a").lease_id;
+                harness.release(&lease).await.unwrap();
+                assert_eq!(harness.holder_count("a").await, 0);
+            }
+        };
         run_tasks().await;
+        assert_not_retained().await;
 
-        for _ in 0..3 {
-            let lease = harness.grant("a").lease_id;
-            harness.release(&lease).await.unwrap();
-            assert_eq!(harness.holder_count("a").await, 0);
+        // A failed check has no findings, but the pooler is still there.
+        let checks = || harness.script.calls(BackendOperation::Check);
+        let successful_checks = checks();
+        let failure = ScriptedResponse::Fail(ErrorCategory::Timeout, CallOutcome::Unknown);
+        harness.script.set(BackendOperation::Check, failure);
+        while checks() == successful_checks {
+            harness.advance_secs(1).await;
         }
+        assert_not_retained().await;
     });
 }
 
