@@ -13,8 +13,8 @@ use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
 use super::fixture::{
-    attempt_with_ttl_secs, config, config_with_login, count_logins, enable_auth, login,
-    queued_attempt_with_ttl_secs, spawn_backend, start_server,
+    assert_new_key_is_watched, attempt_with_ttl_secs, config, config_with_login, count_logins,
+    enable_auth, login, queued_attempt_with_ttl_secs, spawn_backend, start_server,
 };
 
 /// How long an auth token is valid. It cannot be much shorter, because a login takes more than a
@@ -57,6 +57,8 @@ async fn assert_auth_token_expiry_is_harmless(server: &EtcdServer) {
     b.expect_event(|event| matches!(event, BackendEvent::MayBeFree { .. }))
         .await;
     b.expect_granted(&next).await;
+
+    assert_new_key_is_watched(&a, &b).await;
 }
 
 /// etcd's default kind of auth token, the simple token, expires when it has not been used for a

@@ -9,8 +9,8 @@ use pawl_backends::{
 };
 use pawl_e2e::{
     harness::{
-        AcquireRequestExt as _, BackendHandle, acquire_request, assert_extended, renew_request,
-        wait_for,
+        AcquireRequestExt as _, BackendHandle, acquire_request, assert_extended, is_wakeup,
+        renew_request, wait_for,
     },
     server::etcd::{EtcdOptions, EtcdServer},
 };
@@ -141,4 +141,17 @@ pub(super) async fn assert_hold_survives(
         })
         .await;
     assert_extended(renewed);
+}
+
+/// Asserts that a release wakes `waiter`, for a key that it has not used before.
+pub(super) async fn assert_new_key_is_watched(holder: &BackendHandle, waiter: &BackendHandle) {
+    let hold = attempt_with_ttl_secs(30).with_key("new");
+    let granted = holder.expect_granted(&hold).await;
+    let next = queued_attempt_with_ttl_secs(30).with_key("new");
+    waiter.expect_busy(&next).await;
+
+    holder.expect_released(&hold, granted.token).await;
+    waiter
+        .expect_event(|event| is_wakeup(event, &hold.key))
+        .await;
 }

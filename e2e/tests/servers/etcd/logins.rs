@@ -19,7 +19,7 @@ use pawl_e2e::{
     },
     stalls::StallMeter,
 };
-use pawl_lock::backend::ErrorCategory;
+use pawl_lock::backend::{BackendEvent, ErrorCategory};
 use serde_json::json;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _, copy},
@@ -29,8 +29,8 @@ use tokio::{
 };
 
 use super::fixture::{
-    assert_hold_survives, attempt_with_ttl_secs, call_as_root, config, config_with_login,
-    count_logins, enable_auth, login, spawn_backend,
+    assert_hold_survives, assert_new_key_is_watched, attempt_with_ttl_secs, call_as_root, config,
+    config_with_login, count_logins, enable_auth, login, spawn_backend,
 };
 
 /// How a login of the user `app` starts on the wire.
@@ -138,23 +138,29 @@ async fn a_hold_survives_a_frozen_member_without_a_login() {
     assert_eq!(logins().await, before);
 }
 
-/// By default, a member forgets an auth token that it has not seen for five minutes.
-#[tokio::test(flavor = "multi_thread")]
-async fn a_login_after_a_frozen_leader_is_in_time_for_a_renewal() {
-    let cluster = tokio::task::block_in_place(|| EtcdCluster::start(3));
-    let leader = cluster.leader().await;
-    enable_auth(leader).await;
-    let mut config = config_with_login(leader.url());
-    let followers = cluster.members().iter().map(EtcdServer::url);
+/// Returns a configuration with a login for all members, which starts with `first`.
+fn cluster_config(cluster: &EtcdCluster, first: &EtcdServer) -> EtcdConfig {
+    let mut config = config_with_login(first.url());
+    let urls = cluster.members().iter().map(EtcdServer::url);
     config
         .endpoints
-        .extend(followers.filter(|url| *url != leader.url()));
-    let sidecar = spawn_backend(config);
+        .extend(urls.filter(|url| *url != first.url()));
+    config
+}
+
+/// Ends the auth token of a holder that uses `member`, and then calls `break_member`.
+async fn assert_login_is_in_time_for_a_renewal(
+    cluster: &EtcdCluster,
+    member: &EtcdServer,
+    break_member: impl FnOnce(),
+) {
+    enable_auth(member).await;
+    let sidecar = spawn_backend(cluster_config(cluster, member));
     let hold = attempt_with_ttl_secs(10);
     let granted = sidecar.acquire_until_granted(&hold).await;
 
-    set_password(leader, "a").await;
-    leader.pause();
+    set_password(member, "a").await;
+    break_member();
     let start = Instant::now();
     let stalls = StallMeter::start();
     assert_hold_survives(&sidecar, &hold, granted.token).await;
@@ -164,37 +170,72 @@ async fn a_login_after_a_frozen_leader_is_in_time_for_a_renewal() {
     assert!(took < time_to_renew + stalls.total(), "{took:?}");
 }
 
+/// By default, a member forgets an auth token that it has not seen for five minutes.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_login_after_a_frozen_leader_is_in_time_for_a_renewal() {
+    let cluster = tokio::task::block_in_place(|| EtcdCluster::start(3));
+    let leader = cluster.leader().await;
+    assert_login_is_in_time_for_a_renewal(&cluster, leader, || leader.pause()).await;
+}
+
+/// Such a member rejects the auth token of a write at once, but cannot complete a login.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_login_after_a_member_has_lost_its_quorum_is_in_time_for_a_renewal() {
+    let cluster = tokio::task::block_in_place(|| EtcdCluster::start(3));
+    let isolate = || cluster.set_first_isolated(true);
+    assert_login_is_in_time_for_a_renewal(&cluster, &cluster.members()[0], isolate).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_sidecar_does_not_log_in_at_a_member_without_a_quorum() {
+    let cluster = tokio::task::block_in_place(|| EtcdCluster::start(3));
+    let isolated = &cluster.members()[0];
+    enable_auth(isolated).await;
+    cluster.set_first_isolated(true);
+
+    let sidecar = spawn_backend(cluster_config(&cluster, isolated));
+    sidecar
+        .acquire_until_granted(&attempt_with_ttl_secs(10))
+        .await;
+    assert_eq!(count_logins(isolated).await, 0);
+}
+
+/// A dial to one of several members may take only a second.
+#[tokio::test]
+async fn a_slow_login_is_not_abandoned() {
+    let server = EtcdServer::start();
+    enable_auth(&server).await;
+    let proxy = SlowLoginProxy::start(&server, Duration::from_secs(3)).await;
+    let mut config = config_with_login(&proxy.url);
+    config.endpoints = vec![proxy.url.clone(); 3];
+    let sidecar = spawn_backend(config);
+    let attempt = |name| attempt_with_ttl_secs(10).with_key(name);
+
+    sidecar.acquire_until_granted(&attempt("first")).await;
+    assert_eq!(proxy.take_login_count(), 1, "on a new connection");
+
+    set_password(&server, "a").await;
+    sidecar.acquire_until_granted(&attempt("second")).await;
+    assert_eq!(
+        proxy.take_login_count(),
+        1,
+        "after the auth token has ended"
+    );
+}
+
 #[tokio::test]
 async fn a_login_that_has_timed_out_gets_more_time() {
     let server = EtcdServer::start();
     enable_auth(&server).await;
-    // The first login may take 3 s. The second also outlasts the usual timeout of a ping.
-    let proxy = SlowLoginProxy::start(&server, Duration::from_secs(10)).await;
+    // The first login may take 10 s. The second also outlasts the usual timeout of a ping.
+    let proxy = SlowLoginProxy::start(&server, Duration::from_secs(11)).await;
     let sidecar = spawn_backend(config_with_login(&proxy.url));
 
-    sidecar
-        .acquire_until_granted(&attempt_with_ttl_secs(10))
+    wait_for("the second login")
+        .within(Duration::from_mins(1))
+        .until_ok(async || sidecar.backend.check().await)
         .await;
     assert_eq!(proxy.take_login_count(), 2);
-}
-
-/// Two members accept connections but never complete a login, and must not use up the time of a
-/// lease.
-#[tokio::test]
-async fn each_member_is_tried_before_a_login_gets_more_time() {
-    let server = EtcdServer::start();
-    enable_auth(&server).await;
-    let stuck = SlowLoginProxy::start(&server, Duration::from_hours(1)).await;
-    let mut config = config_with_login(&stuck.url);
-    config.endpoints.extend([stuck.url.clone(), server.url()]);
-
-    let start = Instant::now();
-    let stalls = StallMeter::start();
-    let hold = attempt_with_ttl_secs(10);
-    spawn_backend(config).acquire_until_granted(&hold).await;
-
-    let took = start.elapsed();
-    assert!(took < Duration::from_secs(6) + stalls.total(), "{took:?}");
 }
 
 #[tokio::test]
@@ -243,6 +284,42 @@ async fn a_revoked_password_stops_calls_until_the_secret_has_the_new_one() {
     *password.lock() = "wrong";
     proxy.close_connections();
     wait_until_rejected(&sidecar).await;
+}
+
+#[tokio::test]
+async fn a_new_key_is_watched_after_a_change_of_the_password() {
+    let server = EtcdServer::start();
+    enable_auth(&server).await;
+    let [holder, waiter] = [(); 2].map(|()| spawn_backend(config_with_login(server.url())));
+    waiter
+        .expect_event(|event| *event == BackendEvent::Resync)
+        .await;
+
+    set_password(&server, "a").await;
+    assert_new_key_is_watched(&holder, &waiter).await;
+}
+
+#[tokio::test]
+async fn a_watch_without_permission_is_retried_without_a_login() {
+    let server = EtcdServer::start();
+    enable_auth(&server).await;
+    let mut sidecar = spawn_backend(config_with_login(server.url()));
+    sidecar
+        .acquire_until_granted(&attempt_with_ttl_secs(10))
+        .await;
+    sidecar.stop_background_task();
+
+    let role = json!({"name": "app", "role": "pawl"});
+    call_as_root(&server, "auth/user/revoke", &role).await;
+    wait_until_rejected(&sidecar).await;
+
+    let count_streams = || server.counter("grpc_server_started_total{grpc_method=\"Watch\"");
+    let (logins, streams) = (count_logins(&server).await, count_streams().await);
+    sidecar.start_background_task();
+    wait_for("a refused watch to be retried")
+        .until(async || count_streams().await >= streams + 2)
+        .await;
+    assert_eq!(count_logins(&server).await, logins);
 }
 
 /// etcd blocks a call until its log has reached the position at which the auth token was issued.

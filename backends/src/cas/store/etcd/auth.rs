@@ -2,13 +2,13 @@
 //!
 //! etcd spends about 100 ms of CPU time on each login, and finishes that work even if the client
 //! has given up. So a new connection reuses the auth token, concurrent callers share one login, and
-//! logins that have timed out give the next one more time.
+//! that login gets a long timeout.
 
 use std::{sync::Arc, time::Duration};
 
 use futures::{
     FutureExt as _,
-    future::{BoxFuture, Shared},
+    future::{self, BoxFuture, Shared},
 };
 use parking_lot::Mutex;
 use pawl_kit::secrets::Fingerprint;
@@ -30,11 +30,11 @@ use crate::{Login, ValueSource};
 
 const AUTHENTICATE_METHOD: &str = "/etcdserverpb.Auth/Authenticate";
 
-/// The factor by which the timeout of a login grows. It is large, because the next login also has
-/// to wait for the abandoned ones of all sidecars.
-const LOGIN_TIMEOUT_GROWTH: u32 = 10;
-/// The limit of that growth.
-const MAX_LOGIN_TIMEOUT: Duration = Duration::from_mins(1);
+/// The timeout of a login. It is long, because the member has just shown that it works.
+const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
+/// The timeout after a login has timed out. It is much longer, because the next login also has to
+/// wait for the abandoned ones of all sidecars.
+const LOGIN_RETRY_TIMEOUT: Duration = Duration::from_mins(1);
 /// How long a read may take before the auth token is suspected of blocking it.
 const BLOCKED_READ_DELAY: Duration = Duration::from_secs(1);
 
@@ -49,7 +49,6 @@ pub(super) struct Authenticator {
     login: ValueSource<Option<Login>>,
     /// A key that the user may read, to test an auth token.
     readable_key: Vec<u8>,
-    member_count: usize,
     state: Arc<Mutex<AuthState>>,
     /// The last login, and the task that completes it even if its callers are cancelled.
     last_login: Mutex<Option<(SharedLogin, JoinSet<()>)>>,
@@ -59,8 +58,8 @@ pub(super) struct Authenticator {
 struct AuthState {
     /// The auth token from the last login, and the fingerprint of the credentials that it used.
     auth_token: Option<(AuthToken, Fingerprint)>,
-    /// How many logins have timed out since the last successful one.
-    login_timeouts: usize,
+    /// Whether a login has timed out since the last successful one.
+    has_timed_out: bool,
 }
 
 impl Authenticator {
@@ -68,7 +67,6 @@ impl Authenticator {
         Self {
             login: Arc::clone(&config.login),
             readable_key: keys::record_key(&config.scope, &RecordName::Floor),
-            member_count: config.endpoints.len(),
             state: Arc::default(),
             last_login: Mutex::default(),
         }
@@ -81,12 +79,13 @@ impl Authenticator {
         Some(auth_token.clone())
     }
 
-    /// Returns how long the next login may take. That grows only after a timeout for each member,
-    /// because until then another member may still be in time for a renewal.
-    pub(super) fn login_timeout(&self, step_timeout: Duration) -> Duration {
-        let rounds = self.state.lock().login_timeouts / self.member_count;
-        let growth = LOGIN_TIMEOUT_GROWTH.saturating_pow(rounds.try_into().unwrap_or(u32::MAX));
-        step_timeout.saturating_mul(growth).min(MAX_LOGIN_TIMEOUT)
+    /// Returns how long the next login may take.
+    pub(super) fn login_timeout(&self) -> Duration {
+        if self.state.lock().has_timed_out {
+            LOGIN_RETRY_TIMEOUT
+        } else {
+            LOGIN_TIMEOUT
+        }
     }
 
     /// Prepares a new connection. Logs in, unless the credentials are unchanged and the member
@@ -160,9 +159,17 @@ impl Authenticator {
             return Ok(login.clone());
         }
 
-        let state = Arc::clone(&self.state);
-        let login_timeout = self.login_timeout(step_timeout);
-        let login = run_login(state, connection.clone(), (self.login)()?, login_timeout);
+        let Some(credentials) = (self.login)()? else {
+            *self.state.lock() = AuthState::default();
+            return Ok(future::ok(()).boxed().shared());
+        };
+
+        let (state, connection) = (Arc::clone(&self.state), connection.clone());
+        let (key, login_timeout) = (self.readable_key.clone(), self.login_timeout());
+        let login = async move {
+            confirm_quorum(&connection, key, step_timeout).await?;
+            run_login(&state, &connection, &credentials, login_timeout).await
+        };
         let login = login.boxed().shared();
 
         let mut task = JoinSet::new();
@@ -172,26 +179,41 @@ impl Authenticator {
     }
 }
 
-/// Sends a login, and stores its auth token in `state`. There is none if the policy has no
-/// credentials, or if the cluster has authentication disabled.
-async fn run_login(
-    state: Arc<Mutex<AuthState>>,
-    connection: EtcdConnection,
-    login: Option<Login>,
-    login_timeout: Duration,
+/// Fails unless the member reaches a quorum within `step_timeout`. A login would hang otherwise.
+///
+/// etcd confirms the quorum for a linearizable read before it rejects that read for lacking an auth
+/// token.
+async fn confirm_quorum(
+    connection: &EtcdConnection,
+    key: Vec<u8>,
+    step_timeout: Duration,
 ) -> Result<(), BackendError> {
-    let Some(login) = login else {
-        *state.lock() = AuthState::default();
-        return Ok(());
+    let read = connection.unary::<_, RangeResponse>(None, RANGE_METHOD, RangeRequest::for_key(key));
+    let Ok(result) = timeout(step_timeout, read).await else {
+        return Err(errors::connect_timeout(&connection.address()));
     };
 
+    match result.map_err(|status| errors::from_status(&connection.address(), &status)) {
+        Err(error) if errors::is_member_failure(&error) => Err(error),
+        _ => Ok(()),
+    }
+}
+
+/// Sends a login, and stores its auth token in `state`. There is none if the cluster has
+/// authentication disabled.
+async fn run_login(
+    state: &Mutex<AuthState>,
+    connection: &EtcdConnection,
+    login: &Login,
+    login_timeout: Duration,
+) -> Result<(), BackendError> {
     let request = AuthenticateRequest {
         name: login.username.clone(),
         password: login.password.expose().to_owned(),
     };
     let call = connection.unary(None, AUTHENTICATE_METHOD, request);
     let Ok(result) = timeout(login_timeout, call).await else {
-        state.lock().login_timeouts += 1;
+        state.lock().has_timed_out = true;
         return Err(errors::connect_timeout(&connection.address()));
     };
 
@@ -201,8 +223,8 @@ async fn run_login(
         Err(status) => return Err(errors::from_status(&connection.address(), &status)),
     };
     *state.lock() = AuthState {
-        auth_token: auth_token.map(|auth_token| (auth_token, fingerprint(&login))),
-        login_timeouts: 0,
+        auth_token: auth_token.map(|auth_token| (auth_token, fingerprint(login))),
+        has_timed_out: false,
     };
     Ok(())
 }

@@ -23,6 +23,14 @@ pub(super) fn needs_login(status: &Status) -> bool {
         || status.message().contains("revision in header is old")
 }
 
+/// Returns whether an error means that the member cannot serve calls, although another one may.
+pub(super) fn is_member_failure(error: &BackendError) -> bool {
+    matches!(
+        error.category(),
+        ErrorCategory::Connection | ErrorCategory::Unavailable
+    )
+}
+
 /// The status that stands in for the response of an unresponsive member. The call may have taken
 /// effect.
 pub(super) fn unresponsive_status() -> Status {

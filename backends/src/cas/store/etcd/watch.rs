@@ -9,12 +9,13 @@ use futures::{
     StreamExt as _,
     stream::{self, FuturesUnordered},
 };
-use pawl_lock::BackendError;
+use pawl_lock::{BackendError, backend::ErrorCategory};
 use tokio::sync::mpsc;
 use tonic::Streaming;
 
 use super::{
     EtcdStore,
+    auth::AuthToken,
     connection::OpenEtcdConnection,
     errors, keys,
     proto::{WatchCancelRequest, WatchCreateRequest, WatchRequest, WatchResponse},
@@ -175,15 +176,14 @@ impl EtcdStore {
                         continue;
                     }
 
+                    // etcd refuses a watch by cancelling it on creation, usually with the id -1.
+                    if response.canceled && response.created {
+                        // A pending read may hold the session's lock. It would not be polled
+                        // during the call below, so drop all reads first.
+                        reads.clear();
+                        return self.handle_refusal(session, auth_token, &response).await;
+                    }
                     if response.canceled && watches.is_active(response.watch_id) {
-                        // A watch that is cancelled on creation may mean that the server rejected
-                        // the stream's auth token.
-                        if response.created {
-                            // A pending read may hold the session's lock. It would not be polled
-                            // during the login below, so drop all reads first.
-                            reads.clear();
-                            self.connections.reauthenticate(connection, auth_token).await?;
-                        }
                         let message = format!("etcd closed the watch: {}", response.cancel_reason);
                         return Err(errors::protocol_error(&message));
                     }
@@ -208,6 +208,24 @@ impl EtcdStore {
                 Some(result) = reads.next() => result?,
             }
         }
+    }
+
+    /// Succeeds if a new stream will get another auth token than `stream_token`. A stream keeps its
+    /// first token, so etcd refuses all further watches on it once that token has ended.
+    async fn handle_refusal(
+        &self,
+        session: &EtcdSession,
+        stream_token: Option<AuthToken>,
+        refusal: &WatchResponse,
+    ) -> Result<(), BackendError> {
+        // This logs in only if the token has ended. A login would not cure a missing permission.
+        self.read_scope_state(&session.connection).await?;
+        if self.connections.auth_token() != stream_token {
+            return Ok(());
+        }
+
+        let message = format!("etcd refused a watch: {}", refusal.cancel_reason);
+        Err(BackendError::not_applied(ErrorCategory::Config, message))
     }
 
     fn report_events(
