@@ -15,3 +15,4 @@ mod sidecars;
 mod standbys;
 mod state;
 mod tls;
+mod watches;

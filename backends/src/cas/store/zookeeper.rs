@@ -153,7 +153,11 @@ impl ZookeeperStore {
         let path = self.record_path(name);
 
         let ops = vec![first_op(path.clone()), ZookeeperOp::GetData(path.clone())];
-        session.record_from_reply(scope_node, &path, self.call(session, ops).await?.pop())
+        let mut replies = self.call(session, ops).await?.into_iter();
+
+        // A server that throttles requests may refuse `first_op`, and still serve the read.
+        session.data_from_reply(&path, replies.next())?;
+        session.record_from_reply(scope_node, &path, replies.next())
     }
 
     /// Updates the session's copy of the scope's node from `reply`, and discards the connection if
@@ -248,7 +252,7 @@ impl Store for ZookeeperStore {
         // A node's version restarts after a deletion, which only the scope's node reveals.
         let ops = vec![
             ZookeeperOp::Sync(path.clone()),
-            ZookeeperOp::GetVersion(path),
+            ZookeeperOp::GetVersion(path.clone()),
             ZookeeperOp::GetData(self.scope_path()),
         ];
         let mut replies = self.call(&session, ops).await?;
@@ -257,6 +261,9 @@ impl Store for ZookeeperStore {
         let Some(Ok(OpReply::Version(current))) = replies.pop() else {
             return Ok(false);
         };
+
+        // The version may be stale if the server has refused the sync.
+        session.data_from_reply(&path, replies.pop())?;
         Ok(session.record_version(scope_node, current) == *version)
     }
 

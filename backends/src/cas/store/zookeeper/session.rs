@@ -241,7 +241,7 @@ impl ZookeeperSession {
 
     /// Returns the data and the version in the reply to a read, or `None` if the node does not
     /// exist.
-    fn data_from_reply(
+    pub(super) fn data_from_reply(
         &self,
         path: &str,
         reply: Option<Result<OpReply, ErrorCode>>,
