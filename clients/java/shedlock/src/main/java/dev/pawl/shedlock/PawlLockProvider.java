@@ -34,6 +34,11 @@ import net.javacrumbs.shedlock.support.LockException;
  *       days. A JVM that dies during the task leaves no mark, so the task can run again sooner.
  * </ul>
  *
+ * <p>During an outage, {@link #lock} blocks for up to two ttls plus the policy's lock delay. If it
+ * has waited for longer than {@code lockAtMostFor}, the task is skipped. Otherwise the wait uses up
+ * at most a second of either time. After a wait of a second or more, the mark lasts at least as
+ * long as the wait took, up to 15 s, so that the other replicas find it when they retry.
+ *
  * <p>Unless the options have a ttl, it is one minute, or less if {@code lockAtMostFor} or the
  * policy's {@code lease.maxTtl} is less.
  *
@@ -49,9 +54,13 @@ public final class PawlLockProvider implements ExtensibleLockProvider {
   private static final Duration MIN_MAX_HOLD = Duration.ofSeconds(5);
 
   /**
-   * ShedLock's test suite expects a lock even if {@code lockAtMostFor} is shorter than any call.
+   * A faster acquire has met no outage. ShedLock's test suite expects it to return a lock even if
+   * {@code lockAtMostFor} is shorter than any call.
    */
   private static final Duration MIN_SLOW_ACQUIRE = Duration.ofSeconds(1);
+
+  /** After an outage, every waiting sidecar has retried within this time. */
+  private static final Duration MAX_RETRY_SPREAD = Duration.ofSeconds(15);
 
   private static final Duration MIN_KEEP = Duration.ofMillis(1);
 
@@ -110,7 +119,7 @@ public final class PawlLockProvider implements ExtensibleLockProvider {
     LockOptions runOptions =
         options
             .withMaxHold(maxHold)
-            .withPreferredTtl(maxHold.compareTo(DEFAULT_TTL) < 0 ? maxHold : DEFAULT_TTL)
+            .withPreferredTtl(min(maxHold, DEFAULT_TTL))
             .withKeep(max(configuration.getLockAtLeastFor(), MIN_KEEP));
 
     long requestedAt = System.nanoTime();
@@ -142,7 +151,8 @@ public final class PawlLockProvider implements ExtensibleLockProvider {
   private Optional<SimpleLock> toLock(
       LockConfiguration configuration, JobRun run, long requestedAt) {
     String name = configuration.getName();
-    boolean wasSlow = System.nanoTime() - requestedAt >= MIN_SLOW_ACQUIRE.toNanos();
+    Duration waited = Duration.ofNanos(System.nanoTime() - requestedAt);
+    boolean wasSlow = waited.compareTo(MIN_SLOW_ACQUIRE) >= 0;
     if (wasSlow && timeUntil(configuration.getLockAtMostUntil()).isZero()) {
       LOG.log(
           WARNING, "skipping " + name + ", because acquiring it took longer than lockAtMostFor");
@@ -155,11 +165,30 @@ public final class PawlLockProvider implements ExtensibleLockProvider {
     }
 
     leases.put(name, run);
-    var lock = new PawlLock(configuration, run, requestedAt);
+    var lock =
+        new PawlLock(wasSlow ? afterWait(configuration, waited) : configuration, run, requestedAt);
     if (interrupts) {
       run.interruptOnEarlyLoss();
     }
     return Optional.of(lock);
+  }
+
+  /**
+   * Starts the times of a lock again after a slow acquire. The other replicas have waited too, so
+   * the mark must last until they have retried.
+   */
+  private static LockConfiguration afterWait(LockConfiguration configuration, Duration waited) {
+    // The start must precede the grant, or maxHold would end the lease before the timer does.
+    Instant start = ClockProvider.now().minus(MIN_SLOW_ACQUIRE);
+    Duration untilRetried = MIN_SLOW_ACQUIRE.plus(min(waited, MAX_RETRY_SPREAD));
+
+    Duration atMost = configuration.getLockAtMostFor();
+    Duration atLeast = max(configuration.getLockAtLeastFor(), untilRetried);
+    return new LockConfiguration(start, configuration.getName(), atMost, min(atLeast, atMost));
+  }
+
+  private static Duration min(Duration first, Duration second) {
+    return first.compareTo(second) <= 0 ? first : second;
   }
 
   private static Duration max(Duration first, Duration second) {

@@ -20,6 +20,9 @@ import java.util.ArrayList;
 import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ExecutorService;
+import java.util.concurrent.Executors;
+import java.util.concurrent.Future;
 import java.util.concurrent.atomic.AtomicInteger;
 import net.javacrumbs.shedlock.core.DefaultLockingTaskExecutor;
 import net.javacrumbs.shedlock.core.ExtensibleLockProvider;
@@ -154,6 +157,53 @@ class PawlLockProviderTest extends AbstractExtensibleLockProviderIntegrationTest
     assertThat(new PawlLockProvider(CLIENTS.get(1)).lock(configuration)).isEmpty();
     provider.lease("frozen").orElseThrow().check();
     lock.unlock();
+  }
+
+  @ParameterizedTest
+  @ValueSource(ints = {0, 2})
+  void aTickInAnOutageRunsOnce(int atLeast) throws Exception {
+    var configuration =
+        lockConfig("tick" + atLeast, Duration.ofMinutes(10), Duration.ofSeconds(atLeast));
+    var runs = new AtomicInteger();
+    Runnable task = runs::incrementAndGet;
+    Runnable tick =
+        () ->
+            new DefaultLockingTaskExecutor(getLockProvider()).executeWithLock(task, configuration);
+
+    ExecutorService replicas = Executors.newCachedThreadPool();
+    redis.signal("STOP");
+    List<Future<?>> ticks = List.of(replicas.submit(tick), replicas.submit(tick));
+    replicas.shutdown();
+    try {
+      Thread.sleep(4000);
+    } finally {
+      redis.signal("CONT");
+    }
+    for (Future<?> replica : ticks) {
+      replica.get();
+    }
+
+    // This stands for a replica whose sidecar retries only after the task has ended.
+    tick.run();
+    assertThat(runs).hasValue(1);
+  }
+
+  @Test
+  void anOutageDoesNotUseUpTheLockTimes() throws Exception {
+    var sidecar = new MemorySidecar();
+    PawlClient pawl = PawlClient.builder().sidecar(sidecar).retryFor(Duration.ofMinutes(1)).build();
+    var provider = new PawlLockProvider(pawl);
+    Duration time = Duration.ofSeconds(10);
+
+    sidecar.fail();
+    CompletableFuture.delayedExecutor(4000, MILLISECONDS).execute(sidecar::recover);
+    SimpleLock lock = provider.lock(lockConfig("report", time, time)).orElseThrow();
+    Lease lease = provider.lease("report").orElseThrow();
+
+    Thread.sleep(6500);
+    assertThat(lease.isHeld()).as("lockAtMostFor has time left").isTrue();
+    lock.unlock();
+    assertThat(provider.lock(lockConfig("report"))).as("lockAtLeastFor has time left").isEmpty();
   }
 
   /** The columns are maxTtl, lockAtMostFor, the user's ttl and the expected one, in seconds. */
