@@ -14,11 +14,16 @@
   <name>Pawl client</name>
   <description>Distributed locks through the Pawl sidecar, with fencing tokens and a loss signal</description>
 
+  <properties>
+    <!-- An application may choose an older version, so the tests also compile with 2.9. -->
+    <gson.version>2.13.1</gson.version>
+  </properties>
+
   <dependencies>
     <dependency>
       <groupId>com.google.code.gson</groupId>
       <artifactId>gson</artifactId>
-      <version>2.13.1</version>
+      <version>${gson.version}</version>
     </dependency>
     <dependency>
       <groupId>dev.pawl</groupId>

@@ -24,6 +24,7 @@
       <groupId>net.javacrumbs.shedlock</groupId>
       <artifactId>shedlock-core</artifactId>
       <version>6.6.1</version>
+      <scope>provided</scope>
     </dependency>
     <dependency>
       <groupId>dev.pawl</groupId>

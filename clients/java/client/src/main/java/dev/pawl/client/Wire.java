@@ -149,8 +149,8 @@ final class Wire {
 
   private static Event decodeGrant(JsonObject data) {
     var tokens = new LinkedHashMap<String, Long>();
-    List<JsonElement> grants =
-        data.get("grants") instanceof JsonArray several ? several.asList() : List.of(data);
+    Iterable<JsonElement> grants =
+        data.get("grants") instanceof JsonArray several ? several : List.of(data);
     for (JsonElement element : grants) {
       JsonObject grant = element.getAsJsonObject();
       tokens.put(text(grant, "key").orElseThrow(), number(grant, "fencingToken").orElseThrow());
