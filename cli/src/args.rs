@@ -31,7 +31,11 @@ Examples:
   pawl run --once-per day report -- ./report  skip the run if it already succeeded today
   pawl run --standby leader -- ./work         run in one replica at a time
   pawl run -j 3 gpu -- ./train                run at most three at a time
-  pawl run --backend redis://cache k -- ./x   run without a running sidecar";
+  pawl run --backend redis://cache k -- ./x   run without a running sidecar
+
+Your shell runs whatever follows |, > or ; outside the lock, even if the run is skipped. To lock a
+whole line, and to fail if any part of it fails, write:
+  pawl run backup -- bash -eo pipefail -c 'pg_dump app | gzip | ./upload'";
 
 /// Runs commands under Pawl's distributed locks
 #[derive(Debug, Parser)]

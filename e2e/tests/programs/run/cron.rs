@@ -4,6 +4,7 @@
 use std::process::Command;
 
 use jiff::Timestamp;
+use pawl_e2e::pages::code_block;
 use pawl_fixtures::cli::{
     CliFixture, EXIT_BUSY, EXIT_USAGE, TestProcess, WORK_SCRIPT, children, pawl_binary, wait_until,
 };
@@ -258,4 +259,19 @@ fn a_key_in_its_min_hold_does_not_seem_dead() {
         .assert_exit(0);
 
     fixtures[1].run("-n -E 9 k", "true").assert_exit(9);
+}
+
+#[test]
+fn the_documented_pipeline_is_repeated_after_a_failure_and_skipped_as_a_whole() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    let line = code_block("docs/cli.md", "pipefail").replace("./upload", "gunzip > backup");
+    let run = |dump: &str| {
+        let mut shell = faketime_command(&fixture, "@2027-01-30 03:00:00");
+        TestProcess::start(shell.args(["sh", "-c", &line.replace("pg_dump app", dump)]))
+    };
+
+    run("false").assert_exit(1);
+    run("echo first").assert_exit(0);
+    run("echo second").assert_exit(0);
+    assert_eq!(fixture.read("backup"), "first\n");
 }
