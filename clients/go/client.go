@@ -56,8 +56,8 @@ func WithTokenFile(path string) ClientOption {
 	return func(s *settings) { s.tokenFile = path }
 }
 
-// WithRetryFor sets how long an acquire is retried while it fails with [ErrUnavailable]. The
-// default is 10 s, or 0 with a [MemorySidecar].
+// WithRetryFor sets how long an acquire is retried while it fails with [ErrUnavailable], even if
+// its [Wait] is shorter. The default is 10 s, or 0 with a [MemorySidecar].
 func WithRetryFor(d time.Duration) ClientOption {
 	return func(s *settings) { s.retryFor = optionalDuration{d, true} }
 }
@@ -143,6 +143,9 @@ func (c *Client) WithLock(ctx context.Context, key string, work Work, options ..
 
 // TryLock is like [Client.Lock], but reports false instead of waiting if somebody holds the key. If
 // the holder seems to have died, it waits for up to two ttls plus the lock delay.
+//
+// It blocks for that long during an outage or a recovery pause too. To fail at once, call
+// [Client.Lock] with a [Wait] of 0, on a client whose [WithRetryFor] is 0.
 func (c *Client) TryLock(
 	ctx context.Context, key string, options ...Option,
 ) (lease *Lease, ok bool, err error) {

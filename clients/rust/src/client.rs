@@ -61,6 +61,10 @@ impl Client {
     ///
     /// If the holder seems to have died, this waits for up to two ttls plus the lock delay.
     ///
+    /// It waits for that long during an outage or a recovery pause too. To fail at once, call
+    /// [`lock`](Self::lock) with a `wait` of zero, on a client whose
+    /// [`retry_for`](ClientBuilder::retry_for) is zero.
+    ///
     /// ```no_run
     /// # async fn sync() {}
     /// # async fn example(locks: pawl_client::Client) -> Result<(), pawl_client::Error> {
@@ -164,8 +168,9 @@ impl ClientBuilder {
         self
     }
 
-    /// Sets how long an acquire is retried while it fails with [`Error::Unavailable`]. Time in the
-    /// queue does not count. Default: 10 s, or zero with a test double.
+    /// Sets how long an acquire is retried while it fails with [`Error::Unavailable`], even if its
+    /// `wait` is shorter. Time in the queue does not count. Default: 10 s, or zero with a test
+    /// double.
     pub fn retry_for(mut self, duration: Duration) -> Self {
         self.retry_for = Some(duration);
         self

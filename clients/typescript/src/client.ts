@@ -90,6 +90,9 @@ export class Client implements Disposable {
   /**
    * Returns the lease of a key, or `null` if somebody holds it. If the holder seems to have died,
    * it waits for up to two ttls plus the policy's lock delay.
+   *
+   * It blocks for that long during an outage or a recovery pause too. To fail at once, call
+   * {@link lock} with a `waitMs` of 0, on a client whose `retryForMs` is 0.
    */
   async tryLock(
     key: string | readonly string[],

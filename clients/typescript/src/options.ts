@@ -16,7 +16,10 @@ export interface ClientOptions {
   policy?: string | undefined;
   /** The file with the bearer token. Default: `PAWL_TOKEN_FILE`, or else none. */
   tokenFile?: string | undefined;
-  /** How long an acquire is retried during an outage. Default: 10 s, or 0 with a test double. */
+  /**
+   * How long an acquire is retried during an outage, even if its `waitMs` is shorter. Default: 10 s,
+   * or 0 with a test double.
+   */
   retryForMs?: number | undefined;
 }
 

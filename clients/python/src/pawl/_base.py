@@ -61,8 +61,8 @@ class BaseClient:
             policy: The policy of calls that name none. Default: `PAWL_POLICY`, or else the
                 sidecar's only policy.
             token_file: The file with the bearer token. Default: `PAWL_TOKEN_FILE`, or else none.
-            retry_for: How long an acquire is retried while it fails with `Unavailable`. Default:
-                10 s, or 0 with a test double.
+            retry_for: How long an acquire is retried while it fails with `Unavailable`, even if
+                its `wait` is shorter. Default: 10 s, or 0 with a test double.
 
         Raises:
             Invalid: The url or `retry_for` is invalid.

@@ -157,6 +157,10 @@ public final class PawlClient implements AutoCloseable {
    * Acquires a key unless somebody holds it. If the holder seems to have died, this waits for up to
    * two ttls plus the policy's lock delay.
    *
+   * <p>It blocks for that long during an outage or a recovery pause too. To fail at once, call
+   * {@link #lock(String, Duration)} with a wait of zero, on a client whose {@link Builder#retryFor}
+   * is zero.
+   *
    * @param key the key to lock
    * @return the lease, which the caller must close, or nothing if the key is held
    * @throws InterruptedException if the thread is interrupted before the grant
@@ -450,7 +454,8 @@ public final class PawlClient implements AutoCloseable {
     }
 
     /**
-     * Sets how long an acquire is retried while the sidecar is unavailable.
+     * Sets how long an acquire is retried while the sidecar or its backend is unavailable, even if
+     * its wait is shorter.
      *
      * @param retryFor the time from the first failure; by default 10 s, or zero with a test double
      * @return this builder

@@ -28,6 +28,9 @@ import org.springframework.integration.support.locks.LockRegistry;
  * again that it has lost. The last unlock of a lost lock throws a {@link
  * ConcurrentModificationException}.
  *
+ * <p>During an outage or a recovery pause, even {@link Lock#tryLock()} blocks for the client's
+ * {@link PawlClient.Builder#retryFor retryFor}, which is 10 s by default.
+ *
  * <p>A {@link Lock} has no loss signal. Unless the options have a ttl, it is therefore one minute,
  * or the policy's {@code lease.maxTtl} if that is less. For the signal and the fencing token, ask
  * for the {@link #lease}.
