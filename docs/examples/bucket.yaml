@@ -13,5 +13,5 @@ spec:
   lease:
     ttl: 30s
   acquire:
-    # Longer than the ttl, because a new pod must see the lock of a dead one unchanged for that time.
+    # Two ttls, because a new pod must see the lock of a dead one unchanged for a whole ttl.
     wait: 1m
