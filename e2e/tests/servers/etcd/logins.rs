@@ -121,9 +121,7 @@ async fn a_hold_survives_a_frozen_member_without_a_login() {
     let cluster = tokio::task::block_in_place(|| EtcdCluster::start(3));
     let members = cluster.members();
     enable_auth(&members[0]).await;
-    let mut config = config_with_login(members[0].url());
-    config.endpoints = members.iter().map(EtcdServer::url).collect();
-    let sidecar = spawn_backend(config);
+    let sidecar = spawn_backend(cluster_config(&cluster, &members[0]));
 
     let hold = attempt_with_ttl_secs(30);
     let granted = sidecar.acquire_until_granted(&hold).await;
@@ -314,7 +312,8 @@ async fn a_watch_without_permission_is_retried_without_a_login() {
     wait_until_rejected(&sidecar).await;
 
     let count_streams = || server.counter("grpc_server_started_total{grpc_method=\"Watch\"");
-    let (logins, streams) = (count_logins(&server).await, count_streams().await);
+    let logins = count_logins(&server).await;
+    let streams = count_streams().await;
     sidecar.start_background_task();
     wait_for("a refused watch to be retried")
         .until(async || count_streams().await >= streams + 2)

@@ -204,7 +204,8 @@ async fn the_replica_of_a_dead_node_serves_its_keys() {
 async fn a_primary_that_stalls_and_then_freezes_is_left_promptly() {
     let set = RedisClusterSet::start(Duration::from_mins(1));
     let (owner, _) = set.locate_key(HEAD_KEY);
-    let (primary, replica) = (&set.primaries()[owner], &set.replicas()[owner]);
+    let primary = &set.primaries()[owner];
+    let replica = &set.replicas()[owner];
 
     let sidecar = open_with_seeds(set.addresses()).resending_after(Duration::from_secs(4));
     let hold = attempt();

@@ -164,8 +164,10 @@ impl Authenticator {
             return Ok(future::ok(()).boxed().shared());
         };
 
-        let (state, connection) = (Arc::clone(&self.state), connection.clone());
-        let (key, login_timeout) = (self.readable_key.clone(), self.login_timeout());
+        let state = Arc::clone(&self.state);
+        let connection = connection.clone();
+        let key = self.readable_key.clone();
+        let login_timeout = self.login_timeout();
         let login = async move {
             confirm_quorum(&connection, key, step_timeout).await?;
             run_login(&state, &connection, &credentials, login_timeout).await
