@@ -10,9 +10,10 @@ use pawl_backends::redis::{
     connection::{CredentialsSource, RedisCredentials, TlsSource},
 };
 use pawl_e2e::{
-    harness::{BackendHandle, assert_extended, renew_request, wait_for},
+    harness::{AcquireRequestExt as _, BackendHandle, assert_extended, renew_request, wait_for},
     server::{
         certs::{CertificateAuthority, TlsIdentity, client_config_trusting},
+        latency::LatencyProxy,
         proxy::{ProxyFault, TcpProxy},
         redis::{RedisOptions, RedisServer},
     },
@@ -106,6 +107,31 @@ async fn a_slow_handshake_gets_more_time() {
     assert!((3..=5).contains(&connections), "{connections} connections");
 }
 
+/// All sidecars reconnect at once after a restart, which makes a small server's handshakes slow.
+#[tokio::test]
+async fn a_lease_survives_a_reconnect_with_a_slow_handshake() {
+    let authority = CertificateAuthority::new("ours");
+    let server = start_tls_server(None, authority.issue(&["127.0.0.1"]));
+    let delay = Duration::from_millis(2_500);
+    let slow_server = LatencyProxy::start_with_first_delay(server.tls_port(), delay).await;
+    let proxy = TcpProxy::start(slow_server.port()).await;
+    let url = format!("rediss://127.0.0.1:{}", proxy.port());
+    let sidecar = open_with_tls(url, authority.client_config(None));
+
+    let hold = attempt().with_ttl(Duration::from_secs(30));
+    let granted = sidecar.acquire_until_granted(&hold).await;
+    assert_extended(sidecar.renew_until_response(&hold, granted.token).await);
+
+    let connections = proxy.accepted_count();
+    proxy.close_connections();
+    wait_for("the connection to close")
+        .until(async || proxy.open_count() == 0 || proxy.accepted_count() > connections)
+        .await;
+
+    // This gives up after 20 s, which is what a lease has left when its renewal is due.
+    assert_extended(sidecar.renew_until_response(&hold, granted.token).await);
+}
+
 /// A server hangs behind a load balancer, which then sends only new connections to its successor.
 #[tokio::test]
 async fn a_renewal_does_not_wait_long_for_a_handshake_that_hangs() {
@@ -117,7 +143,10 @@ async fn a_renewal_does_not_wait_long_for_a_handshake_that_hangs() {
     let hold = attempt();
     let granted = sidecar.acquire_until_granted(&hold).await;
 
-    // The outage lasts until the fourth dial, whose handshake would get 10 s if the timeout grew. A
+    // A renewal with this ttl limits each dial to 3 s. It does not shorten the hold.
+    let hold = hold.with_ttl(Duration::from_secs(12));
+
+    // The outage lasts until the fourth dial, whose handshake would get 10 s without that limit. A
     // failed handshake is followed by a connection that tests for plain text.
     let fourth_dial = proxy.accepted_count() + 7;
     let renewal = renew_request(&hold, granted.token);
