@@ -2,6 +2,9 @@
 
 With `ATOMIC_REQUESTS`, Django commits after the view has returned, and so after the release. The
 next holder would read the old balance, so the view opts out and has a transaction of its own.
+
+If your view needs the request's body, read it before the lock. Under WSGI, a slow upload would
+otherwise block the key.
 """
 
 from django.db import connection, transaction

@@ -8,21 +8,26 @@
  */
 
 import { type Client, HeldError, type Lease, UnavailableError } from "@pawl/client";
-import type { Request, RequestHandler, Response } from "express";
+import express, { type Request, type RequestHandler, type Response } from "express";
 
 /**
  * Holds the lock until the handler's promise has settled, and not only until it has responded.
  *
  * It wraps the handler, because `next()` does not say when a handler has ended. Nor do the events
  * of the response: a handler may commit after it has responded, or after its caller has gone.
+ *
+ * It reads the body first, so that a slow upload cannot block the key. Put your parser, such as
+ * `express.json()`, before it. Any other body is a `Buffer` in `request.body`, or 413 above 1 MiB.
  */
 export function oneRequestPerKey(
   locks: Client,
   keyOf: (request: Request) => string,
   handler: (request: Request, response: Response, lease: Lease) => Promise<void>,
   waitMs = 10_000,
-): RequestHandler {
-  return async (request, response) => {
+): RequestHandler[] {
+  const readBody = express.raw({ type: () => true, limit: "1mb" });
+
+  const lockAndHandle: RequestHandler = async (request, response) => {
     // A caller that has gone leaves the queue.
     const gone = new AbortController();
     response.once("close", () => gone.abort());
@@ -42,4 +47,6 @@ export function oneRequestPerKey(
     await using held = lease;
     await handler(request, response, held);
   };
+
+  return [readBody, lockAndHandle];
 }

@@ -6,14 +6,19 @@
 package perkey
 
 import (
+	"bytes"
 	"context"
 	"errors"
+	"io"
 	"log/slog"
 	"net/http"
 	"time"
 
 	pawl "github.com/pawl-dev/pawl/clients/go"
 )
+
+// maxBodyBytes limits a request's body, which stays in memory while the request waits for its key.
+const maxBodyBytes = 1 << 20
 
 type leaseKey struct{}
 
@@ -27,11 +32,21 @@ func Lease(r *http.Request) *pawl.Lease {
 // Handler waits for a request's key, and holds it until next has returned, even if next has already
 // responded or the caller has disconnected. A loss cancels the request's context.
 //
+// It reads the body first, so that a slow upload cannot block the key. A body above 1 MiB gets 413.
+//
 // Put an [http.TimeoutHandler] around it, not inside, because that returns while next still runs.
 func Handler(
 	locks *pawl.Client, keyOf func(*http.Request) string, wait time.Duration, next http.Handler,
 ) http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, maxBodyBytes))
+		if err != nil {
+			status := statusOfBodyError(err)
+			http.Error(w, http.StatusText(status), status)
+			return
+		}
+		r.Body = io.NopCloser(bytes.NewReader(body))
+
 		hasStarted := false
 		serve := func(ctx context.Context, lease *pawl.Lease) error {
 			hasStarted = true
@@ -39,7 +54,7 @@ func Handler(
 			return nil
 		}
 
-		err := locks.WithLock(r.Context(), keyOf(r), serve, pawl.Wait(wait))
+		err = locks.WithLock(r.Context(), keyOf(r), serve, pawl.Wait(wait))
 		if err == nil {
 			return
 		}
@@ -49,6 +64,14 @@ func Handler(
 			http.Error(w, http.StatusText(status), status)
 		}
 	})
+}
+
+func statusOfBodyError(err error) int {
+	var tooLarge *http.MaxBytesError
+	if errors.As(err, &tooLarge) {
+		return http.StatusRequestEntityTooLarge
+	}
+	return http.StatusBadRequest
 }
 
 func statusOf(err error) int {

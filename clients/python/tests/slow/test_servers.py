@@ -1,15 +1,18 @@
 """Runs the clients in real application servers."""
 
+import http.client
 import json
 import os
 import shutil
 import signal
+import socket
 import subprocess
 import sys
 import sysconfig
 import urllib.error
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import closing
 from pathlib import Path
 
 import psycopg
@@ -70,6 +73,9 @@ class ApplicationServer(Server):
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
         with opener.open(f"http://127.0.0.1:{self.port}{path}", timeout=2 * TIMEOUT) as response:
             return json.load(response)
+
+    def connect(self):
+        return closing(http.client.HTTPConnection("127.0.0.1", self.port, timeout=2 * TIMEOUT))
 
 
 class Postgres(Server):
@@ -135,6 +141,32 @@ def test_the_middleware_refuses_a_request_whose_key_stays_busy(sidecar):
             server.get("/increment")
         with raised.value as response:
             assert (response.status, server.counter.read_text()) == (409, "0")
+
+
+def test_a_slow_upload_does_not_block_its_key(sidecar):
+    with ApplicationServer() as server:
+        server.start(COMMANDS["uvicorn"], sidecar)
+
+        with server.connect() as slow:
+            # The server responds with 100 Continue when the application starts to read the body.
+            slow.request("POST", "/length", b"1", {"Content-Length": "2", "Expect": "100-continue"})
+            assert slow.sock.recv(1, socket.MSG_PEEK)
+
+            # This request needs the same key, and raises an error if that stays busy.
+            server.get("/increment")
+
+            slow.send(b"2")
+            assert json.load(slow.getresponse()) == 2
+
+
+@pytest.mark.parametrize(("size", "status"), [(2**20, 200), (2**20 + 1, 413)])
+def test_the_middleware_limits_the_size_of_a_body(sidecar, size, status):
+    with ApplicationServer() as server:
+        server.start(COMMANDS["uvicorn"], sidecar)
+
+        with server.connect() as connection:
+            connection.request("POST", "/length", bytes(size))
+            assert connection.getresponse().status == status
 
 
 def test_only_a_lock_outside_of_djangos_transaction_keeps_every_deposit(sidecar):

@@ -18,7 +18,7 @@ application = FastAPI()
 
 
 def key_of(scope):
-    return "counter" if scope["path"] == "/increment" else None
+    return "counter" if scope["path"] in ("/increment", "/length") else None
 
 
 application.add_middleware(OneRequestPerKey, locks=locks, key_of=key_of, wait=5)
@@ -41,6 +41,11 @@ def ready():
 @application.get("/increment")
 def increment(session: Annotated[dict, Depends(open_session)]):
     session["value"] += 1
+
+
+@application.post("/length")
+async def length(request: Request):
+    return len(await request.body())
 
 
 @application.get("/keep")
