@@ -304,12 +304,12 @@ paths:
       summary: Release a lease
       parameters:
         - $ref: "#/components/parameters/idempotencyKey"
+        # `done` and `gaveUp` have no `default`, because a generated PHP client would send it as `0`.
         - name: done
           in: query
           description: Mark the run of a lease from `/v1/once` as done. 204 means that the backend has the mark.
           schema:
             type: boolean
-            default: false
         - name: keep
           in: query
           description: Overrides the `keep` of the acquire, within the same limits. Only with `done=true`; 400 otherwise.
@@ -321,7 +321,6 @@ paths:
             the response is 410 with the cause. Not with `done`; 400 otherwise.
           schema:
             type: boolean
-            default: false
       responses:
         "204":
           description: Released.
@@ -497,14 +496,15 @@ components:
       minLength: 1
       maxLength: 253
       pattern: "^(-|[a-z0-9]([a-z0-9.-]*[a-z0-9])?)$"
+    # The patterns leave out the control characters U+0080 to U+009F, because Ruby cannot load them.
     Key:
       type: string
       description: |
-        At most 253 bytes of UTF-8, compared byte by byte. In a path, what a URI does not allow is percent-encoded; so is a slash
-        that follows another one, or begins or ends the key.
+        At most 253 bytes of UTF-8 without control characters (U+0000 to U+001F, U+007F to U+009F), compared byte by byte. In a
+        path, what a URI does not allow is percent-encoded; so is a slash that follows another one, or begins or ends the key.
       minLength: 1
       maxLength: 253
-      pattern: "^([^/.\\x00-\\x1f\\x7f-\\x9f][^/\\x00-\\x1f\\x7f-\\x9f]*|[.][^/.\\x00-\\x1f\\x7f-\\x9f][^/\\x00-\\x1f\\x7f-\\x9f]*|[.][.][^/\\x00-\\x1f\\x7f-\\x9f]+)?(/([^/.\\x00-\\x1f\\x7f-\\x9f][^/\\x00-\\x1f\\x7f-\\x9f]*|[.][^/.\\x00-\\x1f\\x7f-\\x9f][^/\\x00-\\x1f\\x7f-\\x9f]*|[.][.][^/\\x00-\\x1f\\x7f-\\x9f]+)?)*$"
+      pattern: "^([^/.\\x00-\\x1f\\x7f][^/\\x00-\\x1f\\x7f]*|[.][^/.\\x00-\\x1f\\x7f][^/\\x00-\\x1f\\x7f]*|[.][.][^/\\x00-\\x1f\\x7f]+)?(/([^/.\\x00-\\x1f\\x7f][^/\\x00-\\x1f\\x7f]*|[.][^/.\\x00-\\x1f\\x7f][^/\\x00-\\x1f\\x7f]*|[.][.][^/\\x00-\\x1f\\x7f]+)?)*$"
     LeaseId:
       type: string
       description: 128 random bits. Whoever has them can renew and release the lease.
@@ -525,15 +525,19 @@ components:
       enum: [exclusive, shared]
     Owner:
       type: string
-      description: A display name of at most 128 bytes of UTF-8. Nothing is decided on it.
+      description: |
+        A display name of at most 128 bytes of UTF-8 without control characters (U+0000 to U+001F, U+007F to U+009F).
+        Nothing is decided on it.
       minLength: 1
       maxLength: 128
-      pattern: "^[^\\x00-\\x1f\\x7f-\\x9f]+$"
+      pattern: "^[^\\x00-\\x1f\\x7f]+$"
     Occurrence:
       type: string
-      description: The name of one run of a job, at most 128 bytes of UTF-8. It is empty if the request gave none.
+      description: |
+        The name of one run of a job, at most 128 bytes of UTF-8 without control characters (U+0000 to U+001F, U+007F to U+009F).
+        It is empty if the request gave none.
       maxLength: 128
-      pattern: "^[^\\x00-\\x1f\\x7f-\\x9f]*$"
+      pattern: "^[^\\x00-\\x1f\\x7f]*$"
     Millis:
       type: integer
       format: int64
@@ -545,10 +549,11 @@ components:
       type: [string, "null"]
       pattern: "^([0-9]+([.][0-9]+)?(d|h|m|s|ms))+$"
     OptionalOwner:
+      description: A display name of at most 128 bytes of UTF-8 without control characters (U+0000 to U+001F, U+007F to U+009F).
       type: [string, "null"]
       minLength: 1
       maxLength: 128
-      pattern: "^[^\\x00-\\x1f\\x7f-\\x9f]+$"
+      pattern: "^[^\\x00-\\x1f\\x7f]+$"
     OptionalRenewer:
       description: Who renews the lease, the sidecar (`auto`) or the caller (`manual`).
       type: [string, "null"]
@@ -637,11 +642,13 @@ components:
       additionalProperties: false
       properties:
         occurrence:
-          description: The name of the run. Leave it out if the key itself names the run.
+          description: |
+            The name of the run, at most 128 bytes of UTF-8 without control characters (U+0000 to U+001F, U+007F to U+009F).
+            Leave it out if the key itself names the run.
           type: [string, "null"]
           minLength: 1
           maxLength: 128
-          pattern: "^[^\\x00-\\x1f\\x7f-\\x9f]+$"
+          pattern: "^[^\\x00-\\x1f\\x7f]+$"
         keep:
           description: |
             How long a successful run counts as done, at least 1ms. With an occurrence, the default and the maximum are 400
