@@ -51,6 +51,15 @@ fn method_error(method: &str, route: Route<'_>) -> ApiError {
     }
 }
 
+/// Returns the error for a query string that the verb does not accept.
+const fn query_error(verb: ApiVerb) -> ApiError {
+    ApiError::InvalidParameter(if verb.has_body() {
+        "this endpoint does not accept query parameters; its fields belong in the JSON body"
+    } else {
+        "this endpoint does not accept query parameters"
+    })
+}
+
 fn call_handler(
     api: &Rc<ApiState>,
     request: &Request<'_>,
@@ -62,9 +71,7 @@ fn call_handler(
     api.limits.admit(verb)?;
 
     if !verb.has_query() && !request.query.is_empty() {
-        return Err(ApiError::InvalidParameter(
-            "this endpoint does not accept query parameters",
-        ));
+        return Err(query_error(verb));
     }
     if !verb.has_body() {
         body::ensure_empty(request.headers.content_type, &request.body)?;

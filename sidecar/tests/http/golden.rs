@@ -175,6 +175,10 @@ fn record_api_errors(
         "invalid_parameter",
         sidecar.call("GET", "/v1/locks/p?x", ""),
     );
+    record(
+        "invalid_parameter of an acquire",
+        sidecar.call("POST", "/v1/locks/p/x?wait=5s", ""),
+    );
 
     record("invalid_json", sidecar.call("POST", "/v1/locks/p/x", "{"));
     record(
