@@ -1,6 +1,7 @@
 /**
  * Express 5 middleware that lets one request for each key run at a time, across all replicas.
  *
+ *     app.use(express.json());
  *     app.post("/accounts/:id", oneRequestPerKey(locks, (req) => `account/${req.params.id}`, pay));
  *
  * The handler should send `lease.token` with its writes, or at least call `lease.check()` before it
