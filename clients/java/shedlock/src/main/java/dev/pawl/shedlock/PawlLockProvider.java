@@ -37,7 +37,7 @@ import net.javacrumbs.shedlock.support.LockException;
  * <p>During an outage, {@link #lock} blocks for up to two ttls plus the policy's lock delay. If it
  * has waited for longer than {@code lockAtMostFor}, the task is skipped. Otherwise the wait uses up
  * at most a second of either time. After a wait of a second or more, the mark lasts at least as
- * long as the wait took, up to 15 s, so that the other replicas find it when they retry.
+ * long as the wait took, up to 15 s, so that replicas that retry in that time find it.
  *
  * <p>Unless the options have a ttl, it is one minute, or less if {@code lockAtMostFor} or the
  * policy's {@code lease.maxTtl} is less.
@@ -59,7 +59,7 @@ public final class PawlLockProvider implements ExtensibleLockProvider {
    */
   private static final Duration MIN_SLOW_ACQUIRE = Duration.ofSeconds(1);
 
-  /** After an outage, every waiting sidecar has retried within this time. */
+  /** Once its own outage has ended, a waiting sidecar retries within this time. */
   private static final Duration MAX_RETRY_SPREAD = Duration.ofSeconds(15);
 
   private static final Duration MIN_KEEP = Duration.ofMillis(1);
