@@ -1,5 +1,5 @@
-//! Tests the Service of `docs/leader.md` under a stream of requests, and prints the rows of that
-//! page's table. The HTTP server is the demo's bank.
+//! Tests the Service of `docs/leader.md` under a stream of requests, and prints the rows of the
+//! table in `docs/development/operator.md`. The HTTP server is the demo's bank.
 
 use std::collections::BTreeSet;
 

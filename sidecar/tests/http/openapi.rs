@@ -86,6 +86,22 @@ fn the_specification_has_the_paths_and_methods_of_the_server() {
     }
 }
 
+/// The error for an unknown path refers to this list.
+#[test]
+fn the_api_page_lists_every_endpoint() {
+    let page = fs::read_to_string(workspace_root().join("docs/api.md")).unwrap();
+    let (_, rest) = page.split_once("\n## All endpoints\n").unwrap();
+    let (list, _) = rest.split_once("\n## ").unwrap();
+
+    for (path, item) in load_spec()["paths"].as_object().unwrap() {
+        let fields = item.as_object().unwrap().keys();
+        for method in fields.filter(|field| *field != "parameters") {
+            let endpoint = format!("`{} {path}`", method.to_uppercase());
+            assert!(list.contains(&endpoint), "{endpoint} is missing");
+        }
+    }
+}
+
 #[test]
 fn every_operation_documents_its_error_responses() {
     for (path, item) in load_spec()["paths"].as_object().unwrap() {

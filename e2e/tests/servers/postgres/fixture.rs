@@ -295,10 +295,10 @@ pub(super) async fn during_transaction(
     transaction.join().unwrap().unwrap_err();
 }
 
-/// Runs the `GRANT` statements for the sidecar's login in `docs/backends/postgres.md` one at a
-/// time, as an administrator would.
+/// Runs the `GRANT` statements for the sidecar's login in `docs/postgres-administration.md` one at
+/// a time, as an administrator would.
 pub(super) fn grant_documented_rights(server: &PostgresServer, schema: &str, role: &str) {
-    let statements = include_str!("../../../../docs/backends/postgres.md")
+    let statements = include_str!("../../../../docs/postgres-administration.md")
         .lines()
         .filter(|line| line.starts_with("GRANT ") && line.contains("\"app\""));
 

@@ -1,5 +1,5 @@
-//! Tests the installation by hand, with the commands in `docs/backends/postgres.md`. It must not
-//! give another role the administrator's privileges.
+//! Tests the installation by hand, with the commands in `docs/postgres-administration.md`. It must
+//! not give another role the administrator's privileges.
 
 use std::process::Command;
 
@@ -12,7 +12,7 @@ use pawl_e2e::{
 
 use super::fixture::{as_user, assert_locking_works, config_at, grant_documented_rights};
 
-const PAGE: &str = "docs/backends/postgres.md";
+const PAGE: &str = "docs/postgres-administration.md";
 /// The `PGOPTIONS` that the page gives to a member of the owner's role.
 const SET_OWNER_ROLE: &str = "--role=schema_owner";
 

@@ -9,9 +9,9 @@ use pawl_lock::backend::ErrorCategory;
 
 use super::fixture::{assert_locking_works, config_at, expect_acquire_error};
 
-/// Returns the inline code of the backend's page that starts with `prefix`.
+/// Returns the inline code of the administrator's page that starts with `prefix`.
 fn documented(prefix: &str) -> &'static str {
-    let mut spans = include_str!("../../../../docs/backends/postgres.md").split('`');
+    let mut spans = include_str!("../../../../docs/postgres-administration.md").split('`');
     spans.find(|span| span.starts_with(prefix)).unwrap()
 }
 

@@ -189,6 +189,7 @@ async fn the_next_login_locks_and_dumps_and_the_first_can_be_dropped() {
 #[tokio::test]
 async fn each_documented_grant_allows_a_dump_and_only_membership_a_restore() {
     let page = "docs/backends/postgres.md";
+    let restore_command = code_block("docs/postgres-administration.md", "dump.sql");
 
     for (remedy, login, can_restore) in [
         ("GRANT \"schema_owner\"", "application", true),
@@ -226,7 +227,7 @@ async fn each_documented_grant_allows_a_dump_and_only_membership_a_restore() {
         assert!(dump().status.success(), "{remedy}");
 
         server.sql("DELETE FROM orders");
-        let restore = run(&code_block(page, "dump.sql"));
+        let restore = run(&restore_command);
         assert_eq!(restore.status.success(), can_restore, "{restore:?}");
         let is_restored = server.sql("SELECT id FROM orders") == ["42"];
         assert_eq!(is_restored, can_restore, "{remedy}");

@@ -204,7 +204,10 @@ async fn an_unprivileged_role_works_once_the_schema_is_created_for_it() {
 
     let error = expect_acquire_error(as_app(PostgresMode::Row), ErrorCategory::Config).await;
     assert!(error.to_string().contains("\"team_locks\""), "{error}");
-    for remedy in ["GRANT CREATE ON DATABASE", "docs/backends/postgres.md"] {
+    for remedy in [
+        "GRANT CREATE ON DATABASE",
+        "docs/postgres-administration.md",
+    ] {
         assert!(error.to_string().contains(remedy), "{error}");
     }
 
