@@ -133,6 +133,12 @@ func (c *Client) LockAll(ctx context.Context, keys []string, options ...Option) 
 
 // WithLock acquires a key as [Client.Lock] does, runs work, and releases the key. It returns the
 // work's error. If the lease was lost before the work ended, the error also matches [ErrLost].
+//
+// Canceling ctx, as net/http does when a caller disconnects, also cancels the work. The key is then
+// released while a commit may still land, so the database must compare [Lease.Token], as in
+// docs/fencing.md. Passing [context.WithoutCancel] of ctx to WithLock helps against a disconnect,
+// but not against a timeout or a broken connection. Never apply it to the work's context, because
+// that would hide a loss.
 func (c *Client) WithLock(ctx context.Context, key string, work Work, options ...Option) error {
 	lease, err := c.Lock(ctx, key, options...)
 	if err != nil {

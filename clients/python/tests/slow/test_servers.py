@@ -1,24 +1,23 @@
-"""Runs the clients in real application servers."""
+"""Runs the clients, and the examples for web frameworks, in real application servers."""
 
 import http.client
 import json
 import os
-import shutil
 import signal
 import socket
-import subprocess
 import sys
 import sysconfig
 import urllib.error
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import psycopg
 import pytest
+from conformance.accounts import AccountDatabase
 from conformance.checks import TIMEOUT
-from conformance.servers import Server, reserve_port
+from conformance.servers import Redis, Server, Sidecar, reserve_port
 
 PROJECT = Path(__file__).parents[2]
 PATHS = [PROJECT / "src", PROJECT / "examples", PROJECT / "tests/slow/apps"]
@@ -38,7 +37,11 @@ COMMANDS = {
     "uwsgi-threads": f"{UWSGI} --processes 2 --threads 4",
     "uvicorn": "{python} -m uvicorn --port {port} --workers 2 asgi:application",
 }
-DJANGO = GUNICORN.replace("wsgi:", "bank:") + " --workers 2 --threads 4"
+EXAMPLES = {
+    "django": GUNICORN.replace("wsgi:", "bank:") + " --workers 2 --threads 4",
+    "fastapi": "{python} -m uvicorn --port {port} deposits:application",
+}
+JSON = {"Content-Type": "application/json"}
 
 
 class ApplicationServer(Server):
@@ -77,33 +80,40 @@ class ApplicationServer(Server):
     def connect(self):
         return closing(http.client.HTTPConnection("127.0.0.1", self.port, timeout=2 * TIMEOUT))
 
+    def deposit(self, account, amount=1):
+        """Calls an example, and returns the status. The Django view always adds 1."""
+        with self.connect() as connection:
+            body = json.dumps({"amount": amount})
+            connection.request("POST", f"/accounts/{account}/deposits", body, JSON)
+            return connection.getresponse().status
 
-class Postgres(Server):
-    """Debian's Postgres, which listens only on a socket in its directory."""
 
-    def start(self):
-        programs = max(Path("/usr/lib/postgresql").glob("*/bin"))
-        as_user = []
-        # Postgres refuses to run as root.
-        if os.getuid() == 0:
-            shutil.chown(self.directory, "postgres")
-            as_user = ["setpriv", "--reuid=postgres", "--regid=postgres", "--clear-groups"]
+class Bank:
+    """Replicas of the examples on one database. They all end when `stack` is closed."""
 
-        initdb = [*as_user, programs / "initdb", "-Ddata", "-Upostgres", "-Atrust", "--no-sync"]
-        subprocess.run(initdb, cwd=self.directory, check=True, capture_output=True)
+    def __init__(self, stack):
+        self.stack = stack
+        self.threads = stack.enter_context(ThreadPoolExecutor(8))
+        self.database = stack.enter_context(AccountDatabase()).start()
+        self.admin = stack.enter_context(psycopg.connect(self.database.url, autocommit=True))
 
-        command = [*as_user, programs / "postgres", "-Ddata", "-F", "-h", "", "-k", self.directory]
-        self._spawn(command, lambda: "ready to accept connections" in self.log())
-        return self
+    def start_replica(self, example, sidecar):
+        return self.stack.enter_context(ApplicationServer()).start(
+            EXAMPLES[example],
+            sidecar,
+            PGHOST=str(self.database.directory),
+            DATABASE_URL=self.database.url.replace("postgresql:", "postgresql+psycopg:"),
+        )
 
-    def kill(self):
-        # This ends the server's other processes too.
-        if self.process:
-            self.process.send_signal(signal.SIGQUIT)
-            self.process.wait()
+    def balance(self, account=42):
+        query = "SELECT balance FROM account WHERE id = %s"
+        return self.admin.execute(query, [account]).fetchone()[0]
 
-    def connect(self):
-        return psycopg.connect(host=str(self.directory), user="postgres", autocommit=True)
+
+@pytest.fixture
+def bank():
+    with ExitStack() as stack:
+        yield Bank(stack)
 
 
 @pytest.mark.parametrize("name", COMMANDS)
@@ -111,7 +121,7 @@ def test_locks_work_in_the_server(sidecar, name):
     with ApplicationServer() as server:
         server.start(COMMANDS[name], sidecar)
 
-        # No update is lost. Under uvicorn, each one is written after its response.
+        # No update is lost.
         with ThreadPoolExecutor(8) as pool:
             list(pool.map(server.get, ["/increment"] * 40))
         assert sidecar.acquire("counter", wait=5)
@@ -132,51 +142,89 @@ def test_locks_work_in_the_server(sidecar, name):
         assert sidecar.acquire("kept", wait=2)
 
 
-def test_the_middleware_refuses_a_request_whose_key_stays_busy(sidecar):
-    with ApplicationServer() as server:
-        server.start(COMMANDS["uvicorn"], sidecar)
-        sidecar.acquire("counter")
+@pytest.mark.parametrize("example", EXAMPLES)
+def test_a_write_that_arrives_after_the_next_holders_read_is_refused(bank, example):
+    redis = bank.stack.enter_context(Redis()).start()
 
-        with pytest.raises(urllib.error.HTTPError) as raised:
-            server.get("/increment")
-        with raised.value as response:
-            assert (response.status, server.counter.read_text()) == (409, "0")
+    def start_pod():
+        # With this ttl, the former holder learns of its loss too late to roll back.
+        sidecar = Sidecar(backend=redis.backend, lease={"ttl": "1m"})
+        return bank.start_replica(example, bank.stack.enter_context(sidecar).start())
 
+    first_pod = start_pod()
+    second_pod = start_pod()
+    bank.admin.execute("SELECT delay_write(1), delay_write(2)")
 
-def test_a_slow_upload_does_not_block_its_key(sidecar):
-    with ApplicationServer() as server:
-        server.start(COMMANDS["uvicorn"], sidecar)
+    former_holder = bank.threads.submit(first_pod.deposit, 42)
+    bank.admin.execute("SELECT await_write(1)")
+    redis.forget_everything()
 
-        with server.connect() as slow:
-            # The server responds with 100 Continue when the application starts to read the body.
-            slow.request("POST", "/length", b"1", {"Content-Length": "2", "Expect": "100-continue"})
-            assert slow.sock.recv(1, socket.MSG_PEEK)
+    next_holder = bank.threads.submit(second_pod.deposit, 42)
+    bank.admin.execute("SELECT await_write(2)")
 
-            # This request needs the same key, and raises an error if that stays busy.
-            server.get("/increment")
+    # The next holder has read 0, so it would overwrite any other balance.
+    bank.admin.execute("SELECT finish_write(1)")
+    assert (former_holder.result(), bank.balance()) == (503, 0)
 
-            slow.send(b"2")
-            assert json.load(slow.getresponse()) == 2
-
-
-@pytest.mark.parametrize(("size", "status"), [(2**20, 200), (2**20 + 1, 413)])
-def test_the_middleware_limits_the_size_of_a_body(sidecar, size, status):
-    with ApplicationServer() as server:
-        server.start(COMMANDS["uvicorn"], sidecar)
-
-        with server.connect() as connection:
-            connection.request("POST", "/length", bytes(size))
-            assert connection.getresponse().status == status
+    bank.admin.execute("SELECT finish_write(2)")
+    assert (next_holder.result(), bank.balance()) == (200, 1)
 
 
-def test_only_a_lock_outside_of_djangos_transaction_keeps_every_deposit(sidecar):
-    with Postgres() as postgres, postgres.start().connect() as database:
-        database.execute("CREATE TABLE account AS SELECT generate_series(1, 2) id, 0 balance")
+@pytest.mark.parametrize("example", EXAMPLES)
+def test_an_example_keeps_every_deposit(bank, sidecar, example):
+    server = bank.start_replica(example, sidecar)
 
-        with ApplicationServer() as server, ThreadPoolExecutor(8) as pool:
-            server.start(DJANGO, sidecar, PGHOST=str(postgres.directory))
-            for path in ("/outside/1", "/inside/2"):
-                list(pool.map(server.get, [path] * 80))
+    assert set(bank.threads.map(server.deposit, ["42", "042"] * 40)) == {200}
+    assert bank.balance() == 80
 
-        balances = dict(database.execute("SELECT id, balance FROM account"))
-        assert balances[1] == 80 and balances[2] < 80
+
+@pytest.mark.parametrize("example", EXAMPLES)
+def test_an_example_refuses_a_deposit_that_it_cannot_make(bank, sidecar, example):
+    server = bank.start_replica(example, sidecar)
+    assert server.deposit(7) == 404
+
+    rival = sidecar.acquire("account/42")
+    assert list(bank.threads.map(server.deposit, ["42", "042", "43"])) == [409, 409, 200]
+    sidecar.release(rival)
+
+    bank.admin.execute("UPDATE account SET fence = %s", [2**53])
+    assert (server.deposit(42), bank.balance()) == (503, 0)
+
+
+def test_the_fastapi_endpoint_refuses_a_bad_amount(bank, sidecar):
+    server = bank.start_replica("fastapi", sidecar)
+
+    assert {server.deposit(42, amount) for amount in (-1, 0, 1.5, "x", 1_000_001)} == {422}
+    assert bank.balance() == 0
+
+
+def test_a_slow_upload_does_not_block_its_key(bank, sidecar):
+    server = bank.start_replica("fastapi", sidecar)
+
+    with server.connect() as slow:
+        # The server responds with 100 Continue when the application starts to read the body.
+        headers = JSON | {"Content-Length": "12", "Expect": "100-continue"}
+        slow.request("POST", "/accounts/42/deposits", b'{"amount":', headers)
+        assert slow.sock.recv(1, socket.MSG_PEEK)
+
+        assert server.deposit(42, 10) == 200
+
+        slow.send(b"1}")
+        assert json.load(slow.getresponse()) == {"balance": 11}
+
+
+def test_the_django_view_fails_inside_of_a_requests_transaction(bank, sidecar):
+    server = bank.start_replica("django", sidecar)
+
+    with pytest.raises(urllib.error.HTTPError) as raised:
+        server.get("/wrapped/42")
+    with raised.value as response:
+        assert (response.status, bank.balance()) == (500, 0)
+
+
+def test_only_a_lock_outside_of_djangos_transaction_keeps_unfenced_deposits(bank, sidecar):
+    server = bank.start_replica("django", sidecar)
+    for path in ("/outside/42", "/inside/43"):
+        list(bank.threads.map(server.get, [path] * 80))
+
+    assert bank.balance(42) == 80 and bank.balance(43) < 80

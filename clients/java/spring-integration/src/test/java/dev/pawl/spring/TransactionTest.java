@@ -20,7 +20,7 @@ import org.springframework.jdbc.datasource.DriverManagerDataSource;
 import org.springframework.transaction.annotation.EnableTransactionManagement;
 import org.springframework.transaction.annotation.Transactional;
 
-/** The example of "lock outside, commit inside" for Spring, on Postgres. */
+/** "Lock outside, commit inside" of docs/fencing.md for Spring, on Postgres. */
 class TransactionTest {
   private static final int DEPOSITS = 80;
 
