@@ -26,7 +26,22 @@ def add_once_job(
 
     The trigger must be a `CronTrigger`, whose times are the same in every replica. Those of an
     interval depend on when the replica started.
+
+    Raises:
+        ValueError: The trigger has jitter, or a time zone other than UTC.
     """
+    if trigger.jitter:
+        raise ValueError(
+            f"the trigger of {key} has a jitter of {trigger.jitter} s; remove it, because replicas "
+            "would disagree on the scheduled time, and repeat or skip runs"
+        )
+
+    # Only a zone with a fixed offset, such as Etc/UTC, has one without a date.
+    if trigger.timezone.utcoffset(None) != timedelta(0):
+        raise ValueError(
+            f'the trigger of {key} has the time zone {trigger.timezone}; pass timezone="UTC", '
+            "because a local time can occur twice, which would stop the job when summer time ends"
+        )
 
     def run() -> None:
         # APScheduler does not tell a job its scheduled time. The current time would not do as the

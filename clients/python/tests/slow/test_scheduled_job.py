@@ -2,6 +2,7 @@
 
 from datetime import UTC, datetime
 
+import pytest
 from apscheduler.schedulers.background import BackgroundScheduler
 from apscheduler.triggers.cron import CronTrigger
 from conformance.checks import wait_until
@@ -13,9 +14,10 @@ import pawl
 def test_three_replicas_run_each_scheduled_time_once(sidecar):
     runs = []
     schedulers = []
-    for zone in ("UTC", "Asia/Tokyo", "America/Lima"):
-        scheduler = BackgroundScheduler(timezone=zone)
-        trigger = CronTrigger(second="*", timezone=zone)
+    zones = {"UTC": "UTC", "Asia/Tokyo": "Etc/UTC", "America/Lima": UTC}
+    for scheduler_zone, trigger_zone in zones.items():
+        scheduler = BackgroundScheduler(timezone=scheduler_zone)
+        trigger = CronTrigger(second="*", timezone=trigger_zone)
         add_once_job(
             scheduler, pawl.Client(sidecar.url), "k", trigger, lambda _, at: runs.append(at)
         )
@@ -29,6 +31,24 @@ def test_three_replicas_run_each_scheduled_time_once(sidecar):
             scheduler.shutdown()
 
     assert len(runs) == len({at.timestamp() // 1 for at in runs})
+
+
+@pytest.mark.parametrize(
+    ("options", "message"),
+    [
+        ({"timezone": "UTC", "jitter": 5}, "jitter"),
+        ({"timezone": "Europe/Berlin"}, "Europe/Berlin"),
+        # In winter, its offset is that of UTC.
+        ({"timezone": "Europe/London"}, "Europe/London"),
+        ({"timezone": "Etc/GMT+5"}, "Etc/GMT"),
+    ],
+)
+def test_a_trigger_with_jitter_or_another_zone_is_refused(double, options, message):
+    scheduler = BackgroundScheduler(timezone="UTC")
+
+    with pytest.raises(ValueError, match=message):
+        add_once_job(scheduler, pawl.Client(double), "k", CronTrigger(minute=0, **options), print)
+    assert not scheduler.get_jobs()
 
 
 def test_a_late_job_has_the_name_of_its_scheduled_time():
