@@ -962,6 +962,7 @@ components:
             fencingToken: { $ref: "#/components/schemas/FencingToken" }
         limit: { type: integer, minimum: 0 }
         policies: { type: array, items: { $ref: "#/components/schemas/PolicyName" } }
+        hint: { description: Advice for people who write the request by hand., type: string }
     Code:
       type: string
       enum:
