@@ -272,21 +272,32 @@ fn only_the_charts_own_issuer_gets_a_common_name() {
     assert!(common_name("webhook.certificates.certManager.issuerRef.name=ca").is_null());
 }
 
+/// Returns what `helm install` prints, which ends with the notes.
+fn install_output(values: &str) -> String {
+    let chart = chart_dir("pawl").display().to_string();
+    let output = Helm::new().run([
+        "install",
+        "pawl",
+        &chart,
+        "--dry-run=client",
+        "--set",
+        values,
+    ]);
+    output.unwrap()
+}
+
+#[test]
+fn the_notes_warn_of_the_self_certificates() {
+    let has_warning = |values: &str| install_output(values).contains("is not for production");
+
+    assert!(has_warning(""));
+    assert!(!has_warning("webhook.certificates.mode=certManager"));
+}
+
 #[test]
 fn the_notes_warn_of_monitors_that_kube_prometheus_stack_ignores() {
-    let helm = Helm::new();
-    let chart = chart_dir("pawl").display().to_string();
-    let has_warning = |values: &str| {
-        let output = helm.run([
-            "install",
-            "pawl",
-            &chart,
-            "--dry-run=client",
-            "--set",
-            values,
-        ]);
-        output.unwrap().contains("--set commonLabels.release=NAME")
-    };
+    let has_warning =
+        |values: &str| install_output(values).contains("--set commonLabels.release=NAME");
 
     assert!(!has_warning(""));
     for kind in ["podMonitor", "serviceMonitor", "prometheusRule"] {
