@@ -1,4 +1,4 @@
-"""A Django view that changes an account under its lock, and loses no update.
+"""A Django view that adds 1 to an account under its lock, and loses no update.
 
     path("accounts/<int:account>/deposits", require_POST(deposit))
 
@@ -63,7 +63,8 @@ def add_one(account: int, token: int) -> int:
     parameters = {"id": account, "token": token}
 
     # `durable` raises an error inside another transaction. The view is inside one if its decorator
-    # has no effect, as on a method or below `@api_view`.
+    # has no effect, as on a method or below `@api_view`. Put it around `as_view()` or above
+    # `@api_view` instead.
     with transaction.atomic(durable=True), connection.cursor() as cursor:
         cursor.execute(READ, parameters)
         row = cursor.fetchone()

@@ -1,6 +1,10 @@
 """A FastAPI endpoint that changes an account under its lock, and loses no update.
 
     app.include_router(router)
+    app.add_middleware(RequestBodyLimitMiddleware, max_body_size=1024)
+
+That middleware is in `starlette.middleware.body_limit`. Without it, or a limit in your proxy, a
+body of any size stays in memory while its request waits for the lock.
 
 It needs `sqlalchemy[asyncio]`, a `DATABASE_URL` such as `postgresql+psycopg://db/app`, and a table
 `account` with the bigint columns `id`, `balance` and `fence`. Pawl's docs/fencing.md defines the

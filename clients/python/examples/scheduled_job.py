@@ -40,7 +40,7 @@ def add_once_job(
     if trigger.timezone.utcoffset(None) != timedelta(0):
         raise ValueError(
             f'the trigger of {key} has the time zone {trigger.timezone}; pass timezone="UTC", '
-            "because a local time can occur twice, which would stop the job when summer time ends"
+            "because the job can stop for good in a zone whose clocks go back after summer time"
         )
 
     def run() -> None:

@@ -1,6 +1,7 @@
 /**
  * An Express 5 route that changes an account under its lock, and loses no update.
  *
+ *     database.on("error", console.warn); // Otherwise a broken idle connection ends the process.
  *     app.post("/accounts/:id/deposits", express.json(), deposit(locks, database));
  *
  * It needs a Postgres table `account` with the bigint columns `id`, `balance` and `fence`. Pawl's
@@ -53,7 +54,7 @@ export function deposit(locks: Client, database: Pool): RequestHandler {
       const balance = await locks.withLock(`account/${account}`, work, options);
 
       // Respond after the release, so that a caller who does not read blocks nobody.
-      response.json({ balance });
+      response.json({ balance: Number(balance) });
     } catch (error) {
       if (error instanceof HeldError) {
         response.status(409).send("the account is busy");
@@ -80,7 +81,7 @@ async function add(database: Pool, account: number, amount: number, token: numbe
   }
 
   // Slow work goes here. The token cannot undo a call to another service: see docs/payments.md.
-  const balance = Number(row.balance) + amount;
+  const balance = BigInt(row.balance) + BigInt(amount);
 
   const written = await database.query(WRITE, [account, token, balance]);
   if (!written.rowCount) {

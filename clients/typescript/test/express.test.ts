@@ -116,6 +116,15 @@ test("a stale token is no success", async (t) => {
   assert.equal(await database.balance(), 0);
 });
 
+test("a large balance is not rounded", async (t) => {
+  const { database, post } = await serve(t);
+  await database.run(`UPDATE account SET balance = ${2n ** 53n}`);
+  assert.equal(await post("42", 1), 200);
+
+  const { rows } = await database.run("SELECT balance FROM account WHERE id = 42");
+  assert.equal(BigInt(rows[0].balance), 2n ** 53n + 1n);
+});
+
 test("all spellings of an id wait for one key", async (t) => {
   const { locks, post } = await serve(t);
   await using _rival = await locks.lock("account/42");

@@ -37,9 +37,10 @@ COMMANDS = {
     "uwsgi-threads": f"{UWSGI} --processes 2 --threads 4",
     "uvicorn": "{python} -m uvicorn --port {port} --workers 2 asgi:application",
 }
+UVICORN = "{python} -m uvicorn --port {port} --timeout-graceful-shutdown 2"
 EXAMPLES = {
     "django": GUNICORN.replace("wsgi:", "bank:") + " --workers 2 --threads 4",
-    "fastapi": "{python} -m uvicorn --port {port} deposits:application",
+    "fastapi": f"{UVICORN} deposits:application",
 }
 JSON = {"Content-Type": "application/json"}
 
@@ -191,10 +192,11 @@ def test_an_example_refuses_a_deposit_that_it_cannot_make(bank, sidecar, example
     assert (server.deposit(42), bank.balance()) == (503, 0)
 
 
-def test_the_fastapi_endpoint_refuses_a_bad_amount(bank, sidecar):
+def test_the_fastapi_endpoint_refuses_a_bad_amount_or_a_large_body(bank, sidecar):
     server = bank.start_replica("fastapi", sidecar)
 
     assert {server.deposit(42, amount) for amount in (-1, 0, 1.5, "x", 1_000_001)} == {422}
+    assert server.deposit(42, "x" * 1024) == 413
     assert bank.balance() == 0
 
 
