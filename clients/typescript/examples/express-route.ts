@@ -1,7 +1,8 @@
 /**
  * An Express 5 route that changes an account under its lock, and loses no update.
  *
- *     database.on("error", console.warn); // Otherwise a broken idle connection ends the process.
+ *     // Without this listener, an idle connection that breaks ends the process.
+ *     database.on("error", (error) => console.warn(error.message));
  *     app.post("/accounts/:id/deposits", express.json(), deposit(locks, database));
  *
  * It needs a Postgres table `account` with the bigint columns `id`, `balance` and `fence`. Pawl's
