@@ -6,6 +6,10 @@ package dev.pawl.client;
  * <p><strong>The work must not swallow an interrupt.</strong> It has to throw, or return with the
  * thread still interrupted. Otherwise a job that has stopped early is marked as done.
  *
+ * <p><strong>In a transaction, the work must throw after a loss</strong>, because a return commits
+ * the part that is done. Spring's {@code @Transactional} also needs {@code rollbackFor =
+ * Exception.class}, or it commits after an {@link InterruptedException}.
+ *
  * <p><strong>The work must be complete when it returns.</strong> The client sees no result, so it
  * cannot tell that an {@code @Async} method still runs, or that nobody has subscribed to a {@code
  * Mono}. It would release the key, and mark the job as done. Wait inside the work, for example with
