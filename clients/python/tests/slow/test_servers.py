@@ -16,7 +16,7 @@ from pathlib import Path
 import psycopg
 import pytest
 from conformance.accounts import AccountDatabase
-from conformance.checks import TIMEOUT
+from conformance.checks import TIMEOUT, wait_until
 from conformance.servers import Redis, Server, Sidecar, reserve_port
 
 PROJECT = Path(__file__).parents[2]
@@ -109,6 +109,13 @@ class Bank:
     def balance(self, account=42):
         query = "SELECT balance FROM account WHERE id = %s"
         return self.admin.execute(query, [account]).fetchone()[0]
+
+    def count_replica_connections(self):
+        query = """
+            SELECT count(*) FROM pg_stat_activity
+            WHERE backend_type = 'client backend' AND pid <> pg_backend_pid()
+        """
+        return self.admin.execute(query).fetchone()[0]
 
 
 @pytest.fixture
@@ -213,6 +220,21 @@ def test_a_slow_upload_does_not_block_its_key(bank, sidecar):
 
         slow.send(b"1}")
         assert json.load(slow.getresponse()) == {"balance": 11}
+
+
+def test_the_django_view_waits_without_a_database_connection(bank, sidecar):
+    server = bank.start_replica("django", sidecar)
+    rival = sidecar.acquire("account/42")
+
+    # One worker has four threads, and may accept all of the requests.
+    waiters = [bank.threads.submit(server.deposit, 42) for _ in range(4)]
+    sidecar.wait_for_waiters(4)
+    wait_until(lambda: bank.count_replica_connections() == 0, "no waiter has a connection")
+
+    # A waiter that has timed out has no connection either, but it responds with 409.
+    sidecar.release(rival)
+    assert [waiter.result() for waiter in waiters] == [200] * 4
+    assert bank.balance() == 4
 
 
 def test_the_django_view_fails_inside_of_a_requests_transaction(bank, sidecar):
