@@ -21,7 +21,11 @@ import org.springframework.dao.CannotAcquireLockException;
 import org.springframework.integration.support.locks.LockRegistry;
 
 /**
- * Provides Spring Integration's locks through Pawl. The key of a lock is the text of its object.
+ * Provides Spring Integration's locks through Pawl.
+ *
+ * <p>The key of a lock is the registry's key, a slash, and the text of the lock's object. So {@code
+ * obtain(42)} in the registry {@code orders} locks {@code orders/42}. Registries with the same key
+ * and policy exclude each other.
  *
  * <p>As in Spring's own registries, a lock belongs to a thread and is re-entrant. Acquiring fails
  * with a {@link CannotAcquireLockException} if Pawl is unavailable, or if the thread enters a lock
@@ -45,6 +49,7 @@ public final class PawlLockRegistry implements LockRegistry<Lock> {
   private record Entry(Lease lease, int depth) {}
 
   private final PawlClient client;
+  private final String registryKey;
   private final LockOptions options;
 
   /** Has only the locks that are held, so nothing needs to expire. */
@@ -54,25 +59,35 @@ public final class PawlLockRegistry implements LockRegistry<Lock> {
    * Creates a registry that uses the client's policy.
    *
    * @param client the client of the sidecar
+   * @param registryKey the prefix of all keys, such as {@code orders}
+   * @throws IllegalArgumentException if {@code registryKey} is empty
    */
-  public PawlLockRegistry(PawlClient client) {
-    this(client, LockOptions.defaults());
+  public PawlLockRegistry(PawlClient client, String registryKey) {
+    this(client, registryKey, LockOptions.defaults());
   }
 
   /**
    * Creates a registry with options.
    *
    * @param client the client of the sidecar
+   * @param registryKey the prefix of all keys, such as {@code orders}
    * @param options the policy, owner, ttl, maxHold and margin of all locks
+   * @throws IllegalArgumentException if {@code registryKey} is empty
    */
-  public PawlLockRegistry(PawlClient client, LockOptions options) {
+  public PawlLockRegistry(PawlClient client, String registryKey, LockOptions options) {
+    if (requireNonNull(registryKey, "registryKey").isEmpty()) {
+      throw new IllegalArgumentException(
+          "registryKey is empty; pass a prefix for the registry's keys, such as \"orders\"");
+    }
+
     this.client = requireNonNull(client, "client");
+    this.registryKey = registryKey;
     this.options = options.withPreferredTtl(DEFAULT_TTL);
   }
 
   @Override
   public Lock obtain(Object lockKey) {
-    return new PawlLock(lockKey.toString());
+    return new PawlLock(keyOf(lockKey));
   }
 
   /**
@@ -82,8 +97,12 @@ public final class PawlLockRegistry implements LockRegistry<Lock> {
    * @return the lease, or nothing if this thread does not have the lock
    */
   public Optional<Lease> lease(Object lockKey) {
-    var owner = new Owner(Thread.currentThread(), lockKey.toString());
+    var owner = new Owner(Thread.currentThread(), keyOf(lockKey));
     return Optional.ofNullable(entries.get(owner)).map(Entry::lease);
+  }
+
+  private String keyOf(Object lockKey) {
+    return registryKey + "/" + requireNonNull(lockKey, "lockKey");
   }
 
   /** All instances with one key are the same lock, because the registry has their state. */

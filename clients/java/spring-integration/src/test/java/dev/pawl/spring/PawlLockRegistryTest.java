@@ -5,6 +5,7 @@ import static java.util.concurrent.TimeUnit.MILLISECONDS;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import dev.pawl.client.HeldException;
 import dev.pawl.client.MemorySidecar;
 import dev.pawl.client.PawlClient;
 import java.time.Duration;
@@ -21,7 +22,7 @@ import org.springframework.integration.support.leader.LockRegistryLeaderInitiato
 class PawlLockRegistryTest {
   private final MemorySidecar sidecar = new MemorySidecar();
   private final PawlClient pawl = PawlClient.builder().sidecar(sidecar).build();
-  private final PawlLockRegistry registry = new PawlLockRegistry(pawl);
+  private final PawlLockRegistry registry = new PawlLockRegistry(pawl, "orders");
   private final Lock lock = registry.obtain("k");
 
   @Test
@@ -33,11 +34,42 @@ class PawlLockRegistryTest {
     assertThat(CompletableFuture.supplyAsync(lock::tryLock).get()).isFalse();
     assertThatThrownBy(CompletableFuture.runAsync(lock::unlock)::get)
         .hasCauseInstanceOf(IllegalMonitorStateException.class);
+    assertThatThrownBy(() -> pawl.lock("orders/k", Duration.ZERO))
+        .isInstanceOf(HeldException.class);
     assertThat(registry.lease("k").orElseThrow().remaining()).isGreaterThan(Duration.ofSeconds(30));
 
     lock.unlock();
     assertThat(registry.lease("k")).isEmpty();
-    pawl.lock("k", Duration.ZERO).close();
+    pawl.lock("orders/k", Duration.ZERO).close();
+  }
+
+  @Test
+  void twoRegistriesHoldTheSameObjectAtOnce() {
+    var invoices = new PawlLockRegistry(pawl, "invoices");
+
+    assertThat(registry.obtain(42).tryLock()).isTrue();
+    assertThat(invoices.obtain(42).tryLock()).isTrue();
+
+    assertThat(registry.lease(42).orElseThrow().tokens()).containsOnlyKeys("orders/42");
+    assertThat(invoices.lease(42).orElseThrow().tokens()).containsOnlyKeys("invoices/42");
+  }
+
+  @Test
+  void registriesWithTheSameKeyExcludeEachOther() {
+    var replica = new PawlLockRegistry(PawlClient.builder().sidecar(sidecar).build(), "orders");
+
+    registry.obtain(42).lock();
+    assertThat(replica.obtain(42).tryLock()).isFalse();
+
+    registry.obtain(42).unlock();
+    assertThat(replica.obtain(42).tryLock()).isTrue();
+  }
+
+  @Test
+  void anEmptyRegistryKeyIsRefused() {
+    assertThatThrownBy(() -> new PawlLockRegistry(pawl, ""))
+        .isInstanceOf(IllegalArgumentException.class)
+        .hasMessageContaining("registryKey");
   }
 
   @Test
@@ -51,7 +83,7 @@ class PawlLockRegistryTest {
 
   @Test
   void anOutageIsNotMistakenForABusyLock() throws Exception {
-    sidecar.hold("k");
+    sidecar.hold("orders/k");
     assertThat(lock.tryLock(10, MILLISECONDS)).isFalse();
 
     sidecar.fail();
@@ -60,7 +92,7 @@ class PawlLockRegistryTest {
 
   @Test
   void theUnlockReportsALoss() {
-    assertThatThrownBy(() -> registry.executeLocked("k", () -> sidecar.lose("k")))
+    assertThatThrownBy(() -> registry.executeLocked("k", () -> sidecar.lose("orders/k")))
         .isInstanceOf(ConcurrentModificationException.class);
     assertThat(registry.lease("k")).isEmpty();
   }
@@ -74,7 +106,7 @@ class PawlLockRegistryTest {
     try {
       waitUntil("it leads", initiator.getContext()::isLeader);
       sidecar.fail();
-      sidecar.lose("role");
+      sidecar.lose("orders/role");
       waitUntil("it steps down", () -> !initiator.getContext().isLeader());
 
       sidecar.recover();
