@@ -28,8 +28,15 @@ def add_once_job(
     interval depend on when the replica started.
 
     Raises:
+        TypeError: The trigger is not a `CronTrigger`.
         ValueError: The trigger has jitter, or a time zone other than UTC.
     """
+    if not isinstance(trigger, CronTrigger):
+        raise TypeError(
+            f"the trigger of {key} has the type {type(trigger).__name__}; pass a CronTrigger, "
+            "whose times are the same in every replica"
+        )
+
     if trigger.jitter:
         raise ValueError(
             f"the trigger of {key} has a jitter of {trigger.jitter} s; remove it, because replicas "

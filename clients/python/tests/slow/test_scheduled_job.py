@@ -5,6 +5,8 @@ from datetime import UTC, datetime
 import pytest
 from apscheduler.schedulers.background import BackgroundScheduler
 from apscheduler.triggers.cron import CronTrigger
+from apscheduler.triggers.date import DateTrigger
+from apscheduler.triggers.interval import IntervalTrigger
 from conformance.checks import wait_until
 from scheduled_job import add_once_job, last_fire_time
 
@@ -48,6 +50,22 @@ def test_a_trigger_with_jitter_or_another_zone_is_refused(double, options, messa
 
     with pytest.raises(ValueError, match=message):
         add_once_job(scheduler, pawl.Client(double), "k", CronTrigger(minute=0, **options), print)
+    assert not scheduler.get_jobs()
+
+
+@pytest.mark.parametrize(
+    "trigger",
+    [
+        IntervalTrigger(minutes=1, timezone="UTC"),
+        # It has neither of the attributes that the other checks read.
+        DateTrigger(timezone="UTC"),
+    ],
+)
+def test_a_trigger_of_another_type_is_refused(double, trigger):
+    scheduler = BackgroundScheduler(timezone="UTC")
+
+    with pytest.raises(TypeError, match=type(trigger).__name__):
+        add_once_job(scheduler, pawl.Client(double), "k", trigger, print)
     assert not scheduler.get_jobs()
 
 
