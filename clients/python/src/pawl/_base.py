@@ -117,8 +117,9 @@ class BaseLease:
     def token(self) -> int:
         """The fencing token, which is larger for every later grant of the key.
 
-        Send it with each write, and let the resource refuse smaller ones. Nothing else stops work
-        that ignores a loss, or that was paused. With several keys, it is that of the first one.
+        Send it with each read and write, and let the resource refuse smaller ones. Nothing else
+        stops work that ignores a loss, or that was paused. With several keys, it is that of the
+        first one.
         """
         return self._state.tokens[self._state.keys[0]]
 

@@ -30,7 +30,8 @@ public sealed class Lease implements AutoCloseable permits JobRun {
   }
 
   /**
-   * Returns the fencing token. Send it with each write, and let the resource refuse smaller ones.
+   * Returns the fencing token. Send it with each read and write, and let the resource refuse
+   * smaller ones.
    *
    * @return a number that is larger for every later grant of the key; with several keys, that of
    *     the first one
