@@ -10,7 +10,7 @@ import sysconfig
 import urllib.error
 import urllib.request
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import ExitStack, closing
+from contextlib import ExitStack, closing, suppress
 from pathlib import Path
 
 import psycopg
@@ -25,16 +25,22 @@ PATHS.append(sysconfig.get_path("purelib"))
 
 # A worker that is still starting misses SIGTERM, and is killed only after the graceful timeout.
 GUNICORN = "{python} -m gunicorn --bind 127.0.0.1:{port} --graceful-timeout 2 wsgi:application"
-# Unless it is asked to, uWSGI calls none of Python's hooks when it forks.
-UWSGI = "uwsgi --plugin python3 --http-socket 127.0.0.1:{port} --module wsgi --master --die-on-term"
+# The same holds for a uWSGI worker that is still importing the application.
+UWSGI = (
+    "uwsgi --plugin python3 --http-socket 127.0.0.1:{port} --module wsgi --master --die-on-term"
+    " --worker-reload-mercy 2"
+)
+# The two configurations that the README allows. With others, a worker can hang.
+UWSGI_HOOKS = f"{UWSGI} --enable-threads --py-call-uwsgi-fork-hooks"
+UWSGI_LAZY = f"{UWSGI} --enable-threads --lazy-apps"
 COMMANDS = {
     "gunicorn-prefork": f"{GUNICORN} --preload --workers 3",
     "gunicorn-threads": f"{GUNICORN} --preload --workers 2 --threads 4",
     # With one worker, a wait that did not yield would block the holder forever.
     "gunicorn-gevent": f"{GUNICORN} --worker-class gevent",
     "gunicorn-gevent-patched-after-import": f"{GUNICORN} --worker-class gevent --preload",
-    "uwsgi-prefork": f"{UWSGI} --processes 3",
-    "uwsgi-threads": f"{UWSGI} --processes 2 --threads 4",
+    "uwsgi-prefork": f"{UWSGI_HOOKS} --processes 3",
+    "uwsgi-threads": f"{UWSGI_LAZY} --processes 2 --threads 4",
     "uvicorn": "{python} -m uvicorn --port {port} --workers 2 asgi:application",
 }
 UVICORN = "{python} -m uvicorn --port {port} --timeout-graceful-shutdown 2"
@@ -136,7 +142,7 @@ def test_locks_work_in_the_server(sidecar, name):
         assert server.counter.read_text() == "40"
 
         # A worker cannot release the lease that it inherited.
-        if "--preload" in COMMANDS[name] or name.startswith("uwsgi"):
+        if "--preload" in COMMANDS[name] or UWSGI_HOOKS in COMMANDS[name]:
             assert server.get("/release_startup") == "forked"
             assert not sidecar.acquire("startup")
 
@@ -148,6 +154,35 @@ def test_locks_work_in_the_server(sidecar, name):
         assert not sidecar.acquire("kept")
         os.kill(worker, signal.SIGKILL)
         assert sidecar.acquire("kept", wait=2)
+
+
+def test_a_lease_of_the_uwsgi_master_neither_hangs_a_worker_nor_outlives_the_master(sidecar):
+    def is_renewed():
+        # Only a renewal moves the expiry further from the grant than the default ttl.
+        (lease,) = sidecar.overview()["leases"]
+        return lease["heldForMs"] + lease["expiresInMs"] > 10_000
+
+    with ThreadPoolExecutor(1) as pool, ApplicationServer() as server:
+        server.start(f"{UWSGI_HOOKS} --processes 1", sidecar)
+
+        # A renewal wakes the lease's thread, which may then wait for the GIL during the next fork.
+        wait_until(is_renewed, "the master's lease is renewed")
+        os.kill(server.get("/keep"), signal.SIGKILL)
+        replacement = server.get("/keep")
+
+        # An idle worker would exit with its master, and so close any connection that it inherited.
+        assert sidecar.acquire("counter")
+        request = pool.submit(server.get, "/increment")
+        sidecar.wait_for_waiters(1)
+        assert not sidecar.acquire("startup")
+
+        try:
+            server.kill()
+            assert sidecar.acquire("startup", wait=2)
+            assert not request.done()
+        finally:
+            with suppress(ProcessLookupError):
+                os.kill(replacement, signal.SIGKILL)
 
 
 @pytest.mark.parametrize("example", EXAMPLES)
