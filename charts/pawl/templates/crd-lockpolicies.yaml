@@ -1083,7 +1083,7 @@ spec:
                     type: integer
                   prefix:
                     default: ''
-                    description: Prefix of each key's name at the backend. Policies with the same prefix share their keys and exclude each other. Up to 63 letters, digits and characters from ._:/@-, starting with a letter, a digit or /. Default empty, which uses the policy's namespace and name, so that the keys of different policies never collide.
+                    description: Prefix of each key's name at the backend. Policies with the same prefix share their keys and exclude each other, but only in the same server, database and schema, and on the kubernetes backend only within one namespace. Up to 63 letters, digits and characters from ._:/@-, starting with a letter, a digit or /. Default empty, which uses the policy's namespace and name, so that the keys of different policies never collide.
                     maxLength: 63
                     pattern: ^([A-Za-z0-9/][A-Za-z0-9._:/@-]*)?$
                     type: string
