@@ -3,7 +3,7 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use super::{
-    HistoryEntry, HistoryEvent, Violation,
+    HistoryEntry, HistoryEvent, LEFTOVER_LIFETIME_US, Violation, faults_between,
     intervals::{LeaseInterval, lease_intervals},
     may_have_leftovers,
 };
@@ -56,6 +56,7 @@ fn undisturbed_waits(history: &[HistoryEntry]) -> Vec<PermitWait<'_>> {
         } else if let Some((from, base, count)) = waiting.remove(&entry.lease)
             && entry.event != HistoryEvent::Unknown
             && !may_have_leftovers(history, from, entry.at)
+            && !has_recent_stall(history, from, entry.at)
         {
             waits.push(PermitWait {
                 response: entry,
@@ -66,6 +67,16 @@ fn undisturbed_waits(history: &[HistoryEntry]) -> Vec<PermitWait<'_>> {
         }
     }
     waits
+}
+
+/// Returns whether a sidecar's connections stalled during the interval, or shortly before it.
+///
+/// A stall costs no lease, so the first waiter keeps the gate. But a Redlock node whose vote was
+/// lost may not vote on that attempt again for 10 s, which outlasts the stall. Until then, the
+/// waiter cannot get the permit, and those behind it wait too.
+fn has_recent_stall(history: &[HistoryEntry], from: u64, to: u64) -> bool {
+    let since = from.saturating_sub(LEFTOVER_LIFETIME_US);
+    faults_between(history, since, to).contains(&"StallConnections".to_owned())
 }
 
 /// Returns the longest time between `from` and `to` in which no lease kept the key closed.

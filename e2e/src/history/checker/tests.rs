@@ -3,7 +3,7 @@
 //! the time of the entry and the number of the lease.
 
 use super::*;
-use crate::history::NO_LEASE;
+use crate::{history::NO_LEASE, nemesis::plan::Fault};
 
 const MICROS_PER_MS: u64 = 1000;
 const TTL_MS: u64 = 4000;
@@ -467,4 +467,59 @@ fn a_permit_that_stays_free_while_somebody_waits_is_a_violation() {
     };
 
     assert_eq!((unused_count(1), unused_count(2)), (0, 1));
+}
+
+/// Returns a stall of the connections of the sidecar that the other entries are from.
+fn stall(began: u64, ended: u64) -> HistoryEntry {
+    let event = HistoryEvent::Fault {
+        name: format!("{:?}", Fault::StallConnections),
+        began: began * MICROS_PER_MS,
+        affected_sidecar: Some(0),
+        is_harmless: Fault::StallConnections.is_harmless(),
+    };
+    entry(ended, NO_LEASE, event)
+}
+
+#[test]
+fn a_permit_may_stay_free_during_a_stall_and_soon_after_it() {
+    let unused_count = |fault| {
+        let mut waiter = acquire(20_000, 1);
+        if let HistoryEvent::Acquire { permits, .. } = &mut waiter.event {
+            *permits = Some(1);
+        }
+        // The waiter is at another sidecar than the stall.
+        let mut history = [waiter, granted(23_000, 1, 1024, 27_000)]
+            .map(|entry| HistoryEntry {
+                sidecar: 1,
+                ..entry
+            })
+            .to_vec();
+        history.push(fault);
+        history.sort_by_key(|entry| entry.at);
+
+        find_unused_permits(&history, std::time::Duration::from_secs(1)).len()
+    };
+
+    assert_eq!(unused_count(stall(20_300, 22_800)), 0);
+    assert_eq!(unused_count(stall(15_000, 17_500)), 0);
+
+    assert_eq!(unused_count(stall(1_000, 3_500)), 1);
+    assert_eq!(unused_count(stall(23_100, 25_600)), 1);
+    assert_eq!(unused_count(harmless_fault(20_300, 22_800)), 1);
+}
+
+#[test]
+fn a_stall_does_not_excuse_a_lost_lease() {
+    let history = [
+        acquire(0, 1),
+        granted(1, 1, 5, 2_000),
+        lost(2_000, 1, "expired"),
+        stall(100, 2_600),
+    ];
+    let violation = Violation::UnjustifiedLoss {
+        lease: 1,
+        reason: "expired".to_owned(),
+        faults: vec!["StallConnections".to_owned()],
+    };
+    assert_violation(&history, violation);
 }
