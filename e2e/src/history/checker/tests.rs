@@ -30,6 +30,15 @@ fn acquire(at: u64, lease: u32) -> HistoryEntry {
     entry(at, lease, event)
 }
 
+/// A request for one of `count` permits of the key `k`.
+fn acquire_permit(at: u64, lease: u32, count: u64) -> HistoryEntry {
+    let mut entry = acquire(at, lease);
+    if let HistoryEvent::Acquire { permits, .. } = &mut entry.event {
+        *permits = Some(count);
+    }
+    entry
+}
+
 fn expiry_at(until: u64) -> ReportedExpiry {
     ReportedExpiry {
         from_expires_in: until * MICROS_PER_MS,
@@ -452,14 +461,10 @@ fn the_first_of_several_keys_may_be_lost_before_the_grant_arrives() {
 #[test]
 fn a_permit_that_stays_free_while_somebody_waits_is_a_violation() {
     let unused_count = |count| {
-        let mut waiter = acquire(10, 2);
-        if let HistoryEvent::Acquire { permits, .. } = &mut waiter.event {
-            *permits = Some(count);
-        }
         let history = [
             acquire(0, 1),
             granted(1, 1, 1024, 9_000),
-            waiter,
+            acquire_permit(10, 2, count),
             entry(3_000, 1, HistoryEvent::Release),
             granted(3_010, 2, 2048, 9_000),
         ];
@@ -469,7 +474,7 @@ fn a_permit_that_stays_free_while_somebody_waits_is_a_violation() {
     assert_eq!((unused_count(1), unused_count(2)), (0, 1));
 }
 
-/// Returns a stall of the connections of the sidecar that the other entries are from.
+/// A stall of the connections of sidecar 0, as the nemesis records it.
 fn stall(began: u64, ended: u64) -> HistoryEntry {
     let event = HistoryEvent::Fault {
         name: format!("{:?}", Fault::StallConnections),
@@ -483,17 +488,16 @@ fn stall(began: u64, ended: u64) -> HistoryEntry {
 #[test]
 fn a_permit_may_stay_free_during_a_stall_and_soon_after_it() {
     let unused_count = |fault| {
-        let mut waiter = acquire(20_000, 1);
-        if let HistoryEvent::Acquire { permits, .. } = &mut waiter.event {
-            *permits = Some(1);
-        }
         // The waiter is at another sidecar than the stall.
-        let mut history = [waiter, granted(23_000, 1, 1024, 27_000)]
-            .map(|entry| HistoryEntry {
-                sidecar: 1,
-                ..entry
-            })
-            .to_vec();
+        let mut history = [
+            acquire_permit(20_000, 1, 1),
+            granted(23_000, 1, 1024, 27_000),
+        ]
+        .map(|entry| HistoryEntry {
+            sidecar: 1,
+            ..entry
+        })
+        .to_vec();
         history.push(fault);
         history.sort_by_key(|entry| entry.at);
 
