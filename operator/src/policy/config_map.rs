@@ -13,8 +13,8 @@ use crate::{
     watch::Observed,
 };
 
-/// No ConfigMap of the operator is larger, as JSON. YAML's indentation takes more room than the
-/// JSON that [`MAX_DOCUMENT_BYTES`] limits.
+/// No ConfigMap of the operator is larger, as JSON. Its escapes take more room than the file that
+/// [`MAX_DOCUMENT_BYTES`] limits.
 const MAX_BYTES: usize = 2 * MAX_DOCUMENT_BYTES;
 /// A ConfigMap of the operator has one entry. This leaves room for a later version, or an edit.
 const MAX_ENTRIES: usize = 3;
