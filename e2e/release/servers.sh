@@ -3,8 +3,17 @@
 # shellcheck disable=SC2154 # It also sets `work`.
 server_ids=()
 
+# Prints a port on which nothing listens. It is below the ephemeral range, so the kernel gives it to
+# no other socket while its server starts.
 free_port() {
-  python3 -c 'import socket; print(socket.create_server(("127.0.0.1", 0)).getsockname()[1])'
+  local port
+  for port in $(shuf --input-range 11000-19999 --head-count 1000); do
+    if ! (: <"/dev/tcp/127.0.0.1/$port") 2>/dev/null; then
+      echo "$port"
+      return
+    fi
+  done
+  fail 'There is no free port.'
 }
 
 # start_server URL COMMAND...: starts a server, and waits until it responds at the URL.
