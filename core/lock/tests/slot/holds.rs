@@ -317,6 +317,32 @@ fn later_shared_lease_gets_a_new_backend_token() {
     assert_eq!(harness.take_grant().token.get(), 9 * 1024);
 }
 
+/// Such a backend does not order shared tokens across sidecars.
+#[test]
+fn later_shared_lease_uses_the_old_backend_token_if_the_backend_returns_none() {
+    let mut harness = SlotHarness::new(QueueOrder::Fifo);
+    harness.acquire(LockMode::Shared, 0, RenewMode::Auto);
+    let (call_id, _) = harness.take_call();
+    harness.respond(call_id, grant_response(7, None));
+    harness.take_grant();
+
+    harness
+        .advance_ms(1)
+        .acquire(LockMode::Shared, 0, RenewMode::Auto);
+    let (call_id, backend_call) = harness.take_call();
+    assert!(matches!(backend_call, BackendCall::Renew(request) if request.needs_new_token));
+
+    let renewed = RenewResponse::Extended {
+        remote_waiter: None,
+        token: None,
+        valid_for: None,
+    };
+    harness
+        .respond(call_id, CallResponse::Renew(Ok(renewed)))
+        .assert_no_call();
+    assert_eq!(harness.take_grant().token.get(), 7 * 1024 + 1);
+}
+
 #[test]
 fn failing_token_requests_do_not_cost_the_hold() {
     let mut harness = SlotHarness::new(QueueOrder::Any);

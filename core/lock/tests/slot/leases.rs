@@ -298,9 +298,21 @@ fn lease_of_a_lost_session_is_uncertain_until_a_renewal_confirms_it() {
             .handle(SlotEvent::SessionLost { session: 3 })
             .assert_no_call();
 
-        harness
-            .advance_ms(10)
-            .handle(SlotEvent::SessionLost { session: 4 });
+        // Only the first notice of the loss is reported.
+        harness.advance_ms(10);
+        for expected_reports in [1, 0] {
+            harness.handle(SlotEvent::SessionLost { session: 4 });
+            let reports = harness.actions.extract_if(.., |action| {
+                matches!(
+                    action,
+                    SlotAction::LeaseChanged {
+                        change: LeaseChange::Uncertain,
+                        ..
+                    }
+                )
+            });
+            assert_eq!(reports.count(), expected_reports);
+        }
         let state = harness.slot.lease(harness.now, lease).unwrap().state;
         assert_eq!(state, LeaseState::Uncertain);
 

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 use pawl_lock::{
     Deadline, HoldId,
-    backend::{AcquireRequest, AcquireResponse, BackendError, BusyInfo, ErrorCategory},
+    backend::{
+        AbandonResponse, AcquireRequest, AcquireResponse, BackendError, BusyInfo, ErrorCategory,
+    },
     lease::{LockMode, QueueOrder, RenewMode},
     slot::{BackendCall, CallResponse, SlotAction, SlotEvent},
 };
@@ -343,14 +345,22 @@ fn stale_handover_is_confirmed_by_another_acquire() {
         CallResponse::Acquire(Ok(AcquireResponse::Busy(BusyInfo::default()))),
     );
 
-    let (call_id, _) = harness.take_call();
-    harness.respond(
-        call_id,
-        CallResponse::Acquire(Ok(AcquireResponse::Busy(BusyInfo::default()))),
-    );
+    assert!(matches!(
+        harness.take_backend_call(),
+        BackendCall::Acquire(_)
+    ));
 
-    // The same applies if the slot is between two requests.
-    harness.handle(handover_event(first_request.hold, 1));
+    // The same applies if the slot is between two requests. This needs a new slot, because only an
+    // attempt's first handover can be used at all.
+    let (mut harness, first_request) = queued_waiter();
+    let (call_id, _) = harness.handle(SlotEvent::MayBeFree).take_call();
+    harness
+        .respond(
+            call_id,
+            CallResponse::Acquire(Ok(AcquireResponse::Busy(BusyInfo::default()))),
+        )
+        .assert_no_call();
+    harness.handle(handover_event(first_request.hold, 0));
     assert!(
         matches!(harness.take_backend_call(), BackendCall::Acquire(request) if request.hold == first_request.hold)
     );
@@ -374,6 +384,46 @@ fn stale_handover_is_confirmed_by_another_acquire() {
 }
 
 #[test]
+fn handover_during_a_call_waits_for_its_response() {
+    let (mut harness, request) = queued_waiter();
+    let (call_id, _) = harness.handle(SlotEvent::MayBeFree).take_call();
+
+    harness.handle(handover_event(request.hold, 1));
+    assert!(harness.actions.is_empty(), "{:?}", harness.actions);
+
+    harness.respond(call_id, grant_response(7, None));
+    assert_eq!(harness.take_grant().token.get(), 7 * 1024);
+}
+
+/// The acquire was part of a release that timed out, so it may still reach the backend.
+#[test]
+fn handover_after_an_unanswered_acquire_is_confirmed_by_another_acquire() {
+    let (mut harness, lease) = SlotHarness::with_lease(6);
+    harness.handle(SlotEvent::Wanted(remote_waiter(50)));
+    harness.acquire(LockMode::Exclusive, 60_000, RenewMode::Auto);
+    let (call_id, BackendCall::Release(release)) = harness.release(lease).take_call() else {
+        panic!("expected a release call")
+    };
+    let hold = release.next.expect("the release includes an acquire").hold;
+    harness.respond(call_id, CallResponse::Release(Err(BackendError::timeout())));
+
+    let settled = CallResponse::Abandon(Ok(AbandonResponse::Settled));
+    let (call_id, _) = harness.take_call();
+    let (call_id, _) = harness.respond(call_id, settled).take_call();
+    harness
+        .respond(
+            call_id,
+            CallResponse::Acquire(Ok(AcquireResponse::Busy(BusyInfo::default()))),
+        )
+        .assert_no_call();
+
+    harness.handle(handover_event(hold, 1));
+    assert!(
+        matches!(harness.take_backend_call(), BackendCall::Acquire(request) if request.hold == hold)
+    );
+}
+
+#[test]
 fn waiter_does_not_inherit_the_queue_entry_of_a_cancelled_one() {
     let mut harness = SlotHarness::new(QueueOrder::Fifo);
     let first = harness.acquire(LockMode::Exclusive, 60_000, RenewMode::Auto);
@@ -392,10 +442,7 @@ fn waiter_does_not_inherit_the_queue_entry_of_a_cancelled_one() {
     let (call_id, BackendCall::Abandon(_)) = harness.take_call() else {
         panic!("expected the old queue entry to be abandoned")
     };
-    harness.respond(
-        call_id,
-        CallResponse::Abandon(Ok(pawl_lock::backend::AbandonResponse::Settled)),
-    );
+    harness.respond(call_id, CallResponse::Abandon(Ok(AbandonResponse::Settled)));
 
     let (_, BackendCall::Acquire(new)) = harness.take_call() else {
         panic!("expected an acquire call")
