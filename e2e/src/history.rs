@@ -142,8 +142,8 @@ pub enum HistoryEvent {
         /// The affected sidecar, or `None` if the fault affects all of them.
         #[serde(rename = "only")]
         affected_sidecar: Option<usize>,
-        /// Whether leases must survive the fault.
-        is_harmless: bool,
+        /// The most that the fault may cost.
+        cost: FaultCost,
     },
     /// A sidecar exited unexpectedly.
     Died {
@@ -158,6 +158,18 @@ pub enum HistoryEvent {
         /// The deleted key.
         key: String,
     },
+}
+
+/// The most that a fault may cost the callers. Each cost includes the previous ones.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[serde(rename_all = "camelCase")]
+pub enum FaultCost {
+    /// Leases survive, and free keys are granted as promptly as without the fault.
+    Nothing,
+    /// Leases survive, but a free key may be granted late, and so be refused to a try-lock.
+    Time,
+    /// Leases may be lost.
+    Leases,
 }
 
 /// The time until which a worker may rely on a lease, in the two forms that a response reports.

@@ -28,7 +28,7 @@ use crate::{
         self, HistoryEntry, HistoryEvent, HistoryStats, NO_LEASE,
         checker::{
             GuaranteeLevel, Violation, count_free_try_locks, count_permit_waits,
-            find_unused_permits, find_violations, may_have_leftovers, may_lose_marks,
+            find_unused_permits, find_violations, may_be_delayed, may_lose_marks,
         },
     },
     http::HttpConnection,
@@ -168,7 +168,7 @@ impl Nemesis {
             let time = |instant| context.time_of(instant);
             violations.extend(cron.violations(
                 |from, to| may_lose_marks(&history, time(from), time(to)),
-                |from, to| may_have_leftovers(&history, time(from), time(to)),
+                |from, to| may_be_delayed(&history, time(from), time(to)),
             ));
         }
 

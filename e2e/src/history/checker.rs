@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use pawl_lock::token::LEASES_PER_HOLD;
 
-use super::{HistoryEntry, HistoryEvent, ReportedExpiry};
+use super::{FaultCost, HistoryEntry, HistoryEvent, ReportedExpiry};
 
 pub use permits::{count_permit_waits, find_unused_permits};
 pub use runs::may_lose_marks;
@@ -46,7 +46,8 @@ const TRY_LOCKS_PER_TOLERATED_REFUSAL: usize = 20;
 /// The time after a fault within which sidecars have reconnected.
 const RECONNECT_TIME_US: u64 = 1_000_000;
 /// The time after a fault within which its leftovers have expired, including locks that a server
-/// may have lost.
+/// may have lost. With the 2.5 s of a stall, it also covers the 10 s for which a Redlock node whose
+/// vote was lost may not vote on that attempt again.
 const LEFTOVER_LIFETIME_US: u64 = 8_000_000;
 /// A sidecar counts as starved if at least this many of its try-locks were all refused, while other
 /// sidecars were granted at least this many.
@@ -300,11 +301,12 @@ fn faults_between(history: &[HistoryEntry], from: u64, to: u64) -> Vec<String> {
     faults.collect()
 }
 
-/// Returns whether a fault that may cost leases overlaps the interval, counting `recovery_time`
-/// after its end as part of the fault. Considers only the faults that affect `sidecar`, or all
-/// faults if `sidecar` is `None`.
+/// Returns whether a fault that may cost at least `min_cost` overlaps the interval, counting
+/// `recovery_time` after its end as part of the fault. Considers only the faults that affect
+/// `sidecar`, or all faults if `sidecar` is `None`.
 fn is_disturbed(
     history: &[HistoryEntry],
+    min_cost: FaultCost,
     sidecar: Option<usize>,
     (from, to): (u64, u64),
     recovery_time: u64,
@@ -313,9 +315,9 @@ fn is_disturbed(
         HistoryEvent::Fault {
             began,
             affected_sidecar: affected,
-            is_harmless: false,
+            cost,
             ..
-        } => {
+        } if *cost >= min_cost => {
             let is_affected = affected.is_none() || sidecar.is_none() || *affected == sidecar;
             is_affected && *began <= to && from <= entry.at + recovery_time
         }
@@ -323,9 +325,16 @@ fn is_disturbed(
     })
 }
 
-/// Returns whether a fault, or a lock that it has left behind, can have affected the interval.
-pub fn may_have_leftovers(history: &[HistoryEntry], from: u64, to: u64) -> bool {
-    is_disturbed(history, None, (from, to), LEFTOVER_LIFETIME_US)
+/// Returns whether a fault, or a lock that it has left behind, can have kept a free key from a
+/// caller during the interval. A fault of one sidecar delays the callers of the others too.
+pub fn may_be_delayed(history: &[HistoryEntry], from: u64, to: u64) -> bool {
+    is_disturbed(
+        history,
+        FaultCost::Time,
+        None,
+        (from, to),
+        LEFTOVER_LIFETIME_US,
+    )
 }
 
 /// Checks that every lost lease has a legitimate cause.
@@ -347,13 +356,14 @@ fn check_losses(
         };
 
         // A loss is expected if one of the lease's keys was deleted, if the lease reached one of
-        // its own limits or was not renewed in time by its worker, or if a harmful fault occurred.
+        // its own limits or was not renewed in time by its worker, or if a fault may have cost it.
         let is_excused = deleted_keys.contains(first.key)
             || same_lease.any(|interval| deleted_keys.contains(interval.key))
             || !FAILURE_REASONS.contains(&reason.as_str())
             || !first.is_auto_renewed && entry.at >= first.reported_expiry
             || is_disturbed(
                 history,
+                FaultCost::Leases,
                 Some(entry.sidecar),
                 (first.requested_at, entry.at),
                 RECONNECT_TIME_US,
@@ -382,10 +392,7 @@ fn undisturbed_try_locks<'a>(
     requests: &'a [KeyRequest<'a>],
 ) -> Vec<&'a KeyRequest<'a>> {
     let is_undisturbed = |request: &&KeyRequest<'_>| {
-        let (from, to) = (request.requested_at, request.responded_at);
-        // A flooded sidecar may give up a retained key later than a try-lock waits for it.
-        let is_during_flood = || faults_between(history, from, to).contains(&"Overload".to_owned());
-        request.is_try && !may_have_leftovers(history, from, to) && !is_during_flood()
+        request.is_try && !may_be_delayed(history, request.requested_at, request.responded_at)
     };
     requests.iter().filter(is_undisturbed).collect()
 }

@@ -63,7 +63,7 @@ impl NemesisHarness {
                 name: format!("{fault:?}"),
                 began,
                 affected_sidecar,
-                is_harmless: fault.is_harmless(),
+                cost: fault.cost(),
             };
             context.record(sidecar, NO_LEASE, event);
 

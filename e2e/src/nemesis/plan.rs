@@ -4,7 +4,7 @@ use std::{fmt, time::Duration};
 
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
 
-use crate::history::checker::GuaranteeLevel;
+use crate::history::{FaultCost, checker::GuaranteeLevel};
 
 /// The number of sidecars that share the servers.
 pub const SIDECAR_COUNT: usize = 3;
@@ -147,7 +147,7 @@ impl RoundPlan {
             max_faults,
         );
 
-        // Unused permits are looked for only until a fault has left something behind.
+        // The flood comes first, so that no earlier fault excuses a lease that it costs.
         plan.faults.sort_by_key(|fault| *fault != Fault::Overload);
 
         // This fault takes longer than all others together, so only every fourth round has it.
@@ -366,22 +366,22 @@ impl Fault {
         )
     }
 
-    /// Returns whether leases with a ttl of 2 s or more must survive the fault.
-    pub const fn is_harmless(self) -> bool {
-        matches!(
-            self,
+    /// Returns the most that the fault may cost, for leases with a ttl of 2 s or more.
+    pub const fn cost(self) -> FaultCost {
+        match self {
+            Self::ResetCaller | Self::GoIdle | Self::ChangeTtl | Self::EditBackend => {
+                FaultCost::Nothing
+            }
+            // The first three lose the calls in flight, and the others make calls wait.
             Self::ResetConnections
-                | Self::StallConnections
-                | Self::TerminateSessions
-                | Self::LockRow
-                | Self::DelayReplica
-                | Self::ResetCaller
-                | Self::GoIdle
-                | Self::Overload
-                | Self::ChangeTtl
-                | Self::EditBackend
-                | Self::MoveSlots
-        )
+            | Self::StallConnections
+            | Self::TerminateSessions
+            | Self::LockRow
+            | Self::DelayReplica
+            | Self::Overload
+            | Self::MoveSlots => FaultCost::Time,
+            _ => FaultCost::Leases,
+        }
     }
 }
 

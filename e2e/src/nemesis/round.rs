@@ -16,7 +16,9 @@ use pawl_lock::Instant;
 use serde_json::Value;
 use tokio::{sync::watch, time::timeout};
 
-use crate::history::{BUSY_MACHINE_FAULT, HistoryEntry, HistoryEvent, NO_LEASE, ReportedExpiry};
+use crate::history::{
+    BUSY_MACHINE_FAULT, FaultCost, HistoryEntry, HistoryEvent, NO_LEASE, ReportedExpiry,
+};
 
 /// The resource that a key protects.
 #[derive(Default)]
@@ -88,7 +90,7 @@ impl RoundContext {
                     name: BUSY_MACHINE_FAULT.to_owned(),
                     began,
                     affected_sidecar: None,
-                    is_harmless: false,
+                    cost: FaultCost::Leases,
                 };
                 self.record(0, NO_LEASE, event);
             }

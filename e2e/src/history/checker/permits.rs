@@ -3,9 +3,9 @@
 use std::{collections::BTreeMap, time::Duration};
 
 use super::{
-    HistoryEntry, HistoryEvent, LEFTOVER_LIFETIME_US, Violation, faults_between,
+    HistoryEntry, HistoryEvent, Violation,
     intervals::{LeaseInterval, lease_intervals},
-    may_have_leftovers,
+    may_be_delayed,
 };
 
 /// A request for one of `count` permits of the key `base`, from its start to its response.
@@ -40,7 +40,7 @@ pub fn count_permit_waits(history: &[HistoryEntry]) -> usize {
     undisturbed_waits(history).len()
 }
 
-/// Returns the requests for permits during which no fault can have left anything behind.
+/// Returns the requests for permits that no recent fault can have delayed.
 fn undisturbed_waits(history: &[HistoryEntry]) -> Vec<PermitWait<'_>> {
     let mut waiting = BTreeMap::new();
     let mut waits = Vec::new();
@@ -55,8 +55,7 @@ fn undisturbed_waits(history: &[HistoryEntry]) -> Vec<PermitWait<'_>> {
             waiting.insert(entry.lease, (entry.at, &keys[0], *count));
         } else if let Some((from, base, count)) = waiting.remove(&entry.lease)
             && entry.event != HistoryEvent::Unknown
-            && !may_have_leftovers(history, from, entry.at)
-            && !has_recent_stall(history, from, entry.at)
+            && !may_be_delayed(history, from, entry.at)
         {
             waits.push(PermitWait {
                 response: entry,
@@ -67,16 +66,6 @@ fn undisturbed_waits(history: &[HistoryEntry]) -> Vec<PermitWait<'_>> {
         }
     }
     waits
-}
-
-/// Returns whether a sidecar's connections stalled during the interval, or shortly before it.
-///
-/// A stall costs no lease, so the first waiter keeps the gate. But a Redlock node whose vote was
-/// lost may not vote on that attempt again for 10 s, which outlasts the stall. Until then, the
-/// waiter cannot get the permit, and those behind it wait too.
-fn has_recent_stall(history: &[HistoryEntry], from: u64, to: u64) -> bool {
-    let since = from.saturating_sub(LEFTOVER_LIFETIME_US);
-    faults_between(history, since, to).contains(&"StallConnections".to_owned())
 }
 
 /// Returns the longest time between `from` and `to` in which no lease kept the key closed.

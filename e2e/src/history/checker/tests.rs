@@ -7,6 +7,21 @@ use crate::{history::NO_LEASE, nemesis::plan::Fault};
 
 const MICROS_PER_MS: u64 = 1000;
 const TTL_MS: u64 = 4000;
+const COSTING_NOTHING: [Fault; 4] = [
+    Fault::ResetCaller,
+    Fault::GoIdle,
+    Fault::ChangeTtl,
+    Fault::EditBackend,
+];
+const COSTING_TIME: [Fault; 7] = [
+    Fault::ResetConnections,
+    Fault::StallConnections,
+    Fault::TerminateSessions,
+    Fault::LockRow,
+    Fault::DelayReplica,
+    Fault::Overload,
+    Fault::MoveSlots,
+];
 
 fn entry(at: u64, lease: u32, event: HistoryEvent) -> HistoryEntry {
     HistoryEntry {
@@ -37,6 +52,19 @@ fn acquire_permit(at: u64, lease: u32, count: u64) -> HistoryEntry {
         *permits = Some(count);
     }
     entry
+}
+
+fn try_lock(at: u64, lease: u32) -> HistoryEntry {
+    let mut entry = acquire(at, lease);
+    if let HistoryEvent::Acquire { is_try, .. } = &mut entry.event {
+        *is_try = true;
+    }
+    entry
+}
+
+fn refused(at: u64, lease: u32) -> HistoryEntry {
+    let code = "held".to_owned();
+    entry(at, lease, HistoryEvent::Refused { status: 423, code })
 }
 
 fn expiry_at(until: u64) -> ReportedExpiry {
@@ -74,24 +102,15 @@ fn lost(at: u64, lease: u32, reason: &str) -> HistoryEntry {
     entry(at, lease, HistoryEvent::Lost { reason })
 }
 
-fn fault(began: u64, ended: u64, is_harmless: bool) -> HistoryEntry {
+/// A fault at sidecar 0, as the nemesis records it.
+fn fault(kind: Fault, began: u64, ended: u64) -> HistoryEntry {
     let event = HistoryEvent::Fault {
-        name: "a fault".to_owned(),
+        name: format!("{kind:?}"),
         began: began * MICROS_PER_MS,
-        affected_sidecar: None,
-        is_harmless,
+        affected_sidecar: kind.is_local().then_some(0),
+        cost: kind.cost(),
     };
     entry(ended, NO_LEASE, event)
-}
-
-fn harmless_fault(began: u64, ended: u64) -> HistoryEntry {
-    let is_harmless = true;
-    fault(began, ended, is_harmless)
-}
-
-fn harmful_fault(began: u64, ended: u64) -> HistoryEntry {
-    let is_harmless = false;
-    fault(began, ended, is_harmless)
 }
 
 fn assert_violation(history: &[HistoryEntry], expected: Violation) {
@@ -113,7 +132,7 @@ fn a_valid_history_passes() {
         entry(4, 1, HistoryEvent::Release),
         granted(5, 2, 6, 1000),
         applied_write(6, 2, 6, 1),
-        harmful_fault(6, 7),
+        fault(Fault::PauseServer, 6, 7),
         lost(7, 2, "expired"),
         acquire(7, 3),
         granted(8, 3, 7, 1000),
@@ -259,20 +278,20 @@ fn decreasing_or_mismatched_expiries_are_rejected() {
 
 #[test]
 fn leases_that_are_lost_without_a_cause_are_rejected() {
-    let reason = "expired".to_owned();
-    let unjustified = [
-        acquire(0, 1),
-        granted(1, 1, 5, 100),
-        harmless_fault(2, 3),
-        lost(90, 1, "expired"),
-    ];
-    let faults = vec!["a fault".to_owned()];
-    let violation = Violation::UnjustifiedLoss {
-        lease: 1,
-        reason,
-        faults,
-    };
-    assert_violation(&unjustified, violation);
+    for kind in COSTING_NOTHING.into_iter().chain(COSTING_TIME) {
+        let unjustified = [
+            acquire(0, 1),
+            granted(1, 1, 5, 100),
+            fault(kind, 2, 3),
+            lost(90, 1, "expired"),
+        ];
+        let violation = Violation::UnjustifiedLoss {
+            lease: 1,
+            reason: "expired".to_owned(),
+            faults: vec![format!("{kind:?}")],
+        };
+        assert_violation(&unjustified, violation);
+    }
 
     // A lease that reaches one of its own limits needs no fault to explain the loss.
     let not_renewed = [granted(1, 1, 5, 100), lost(200, 1, "not_renewed")];
@@ -281,26 +300,6 @@ fn leases_that_are_lost_without_a_cause_are_rejected() {
 
 #[test]
 fn refused_try_locks_on_a_free_key_are_rejected() {
-    let try_lock = |at, lease| {
-        let keys = vec!["k".to_owned()];
-        let event = HistoryEvent::Acquire {
-            keys,
-            is_shared: false,
-            is_try: true,
-            permits: None,
-            is_auto_renewed: true,
-            occurrence: None,
-        };
-        entry(at, lease, event)
-    };
-    let refused = |at, lease| {
-        let event = HistoryEvent::Refused {
-            status: 423,
-            code: "held".to_owned(),
-        };
-        entry(at, lease, event)
-    };
-
     let mut history = vec![
         try_lock(0, 1),
         granted(1, 1, 5, 100),
@@ -382,13 +381,7 @@ fn runs_that_are_repeated_or_skipped_without_a_success_are_rejected() {
 }
 
 fn flush_at(millis: u64) -> HistoryEntry {
-    let flush = HistoryEvent::Fault {
-        name: "FlushAllServers".to_owned(),
-        began: millis * MICROS_PER_MS,
-        affected_sidecar: None,
-        is_harmless: false,
-    };
-    entry(millis + 1, NO_LEASE, flush)
+    fault(Fault::FlushAllServers, millis, millis + 1)
 }
 
 #[test]
@@ -474,56 +467,48 @@ fn a_permit_that_stays_free_while_somebody_waits_is_a_violation() {
     assert_eq!((unused_count(1), unused_count(2)), (0, 1));
 }
 
-/// A stall of the connections of sidecar 0, as the nemesis records it.
-fn stall(began: u64, ended: u64) -> HistoryEntry {
-    let event = HistoryEvent::Fault {
-        name: format!("{:?}", Fault::StallConnections),
-        began: began * MICROS_PER_MS,
-        affected_sidecar: Some(0),
-        is_harmless: Fault::StallConnections.is_harmless(),
-    };
-    entry(ended, NO_LEASE, event)
-}
-
-#[test]
-fn a_permit_may_stay_free_during_a_stall_and_soon_after_it() {
-    let unused_count = |fault| {
-        // The waiter is at another sidecar than the stall.
-        let mut history = [
-            acquire_permit(20_000, 1, 1),
-            granted(23_000, 1, 1024, 27_000),
-        ]
-        .map(|entry| HistoryEntry {
-            sidecar: 1,
-            ..entry
-        })
-        .to_vec();
-        history.push(fault);
+/// Returns how many violations the checks of waits and of try-locks find, if the callers of sidecar
+/// 1 do not get a free key from 20 s to 23 s.
+fn count_delays(fault: &HistoryEntry) -> (usize, usize) {
+    let with_fault = |requests: &[HistoryEntry]| {
+        let mut history = requests.to_vec();
+        for entry in &mut history {
+            entry.sidecar = 1;
+        }
+        history.push(fault.clone());
         history.sort_by_key(|entry| entry.at);
-
-        find_unused_permits(&history, std::time::Duration::from_secs(1)).len()
+        history
     };
 
-    assert_eq!(unused_count(stall(20_300, 22_800)), 0);
-    assert_eq!(unused_count(stall(15_000, 17_500)), 0);
-
-    assert_eq!(unused_count(stall(1_000, 3_500)), 1);
-    assert_eq!(unused_count(stall(23_100, 25_600)), 1);
-    assert_eq!(unused_count(harmless_fault(20_300, 22_800)), 1);
+    let wait = with_fault(&[
+        acquire_permit(20_000, 1, 1),
+        granted(23_000, 1, 1024, 27_000),
+    ]);
+    let try_locks = with_fault(&[
+        try_lock(20_000, 1),
+        refused(21_000, 1),
+        try_lock(22_000, 2),
+        refused(23_000, 2),
+    ]);
+    (
+        find_unused_permits(&wait, std::time::Duration::from_secs(1)).len(),
+        find_violations(&try_locks, GuaranteeLevel::Exclusion).len(),
+    )
 }
 
 #[test]
-fn a_stall_does_not_excuse_a_lost_lease() {
-    let history = [
-        acquire(0, 1),
-        granted(1, 1, 5, 2_000),
-        lost(2_000, 1, "expired"),
-        stall(100, 2_600),
-    ];
-    let violation = Violation::UnjustifiedLoss {
-        lease: 1,
-        reason: "expired".to_owned(),
-        faults: vec!["StallConnections".to_owned()],
-    };
-    assert_violation(&history, violation);
+fn a_caller_may_be_delayed_only_during_a_fault_that_costs_time_and_soon_after_it() {
+    for kind in COSTING_TIME.into_iter().chain([Fault::KillSidecar]) {
+        let delays = |began, ended| count_delays(&fault(kind, began, ended));
+
+        assert_eq!(delays(20_300, 22_800), (0, 0), "during {kind:?}");
+        assert_eq!(delays(15_000, 17_500), (0, 0), "soon after {kind:?}");
+        assert_eq!(delays(1_000, 3_500), (1, 1), "long after {kind:?}");
+        assert_eq!(delays(23_100, 25_600), (1, 1), "before {kind:?}");
+    }
+
+    for kind in COSTING_NOTHING {
+        let delays = count_delays(&fault(kind, 20_300, 22_800));
+        assert_eq!(delays, (1, 1), "during {kind:?}");
+    }
 }
