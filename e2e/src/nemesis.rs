@@ -57,7 +57,7 @@ mod tests;
 mod worker;
 
 /// The fault-free time at the start of a round. It is long enough to test that try-locks on a free
-/// key are granted.
+/// key are granted, and that free permits are used.
 const WARM_UP: Duration = Duration::from_secs(4);
 /// The time between two occurrences of the cron job.
 const CRON_INTERVAL: Duration = Duration::from_millis(2_500);

@@ -46,8 +46,8 @@ const TRY_LOCKS_PER_TOLERATED_REFUSAL: usize = 20;
 /// The time after a fault within which sidecars have reconnected.
 const RECONNECT_TIME_US: u64 = 1_000_000;
 /// The time after a fault within which its leftovers have expired, including locks that a server
-/// may have lost. With the 2.5 s of a stall, it also covers the 10 s for which a Redlock node whose
-/// vote was lost may not vote on that attempt again.
+/// may have lost. A stall has leftovers too: a Redlock node whose vote was lost may not vote on
+/// that attempt again for 10 s, which outlasts the stall.
 const LEFTOVER_LIFETIME_US: u64 = 8_000_000;
 /// A sidecar counts as starved if at least this many of its try-locks were all refused, while other
 /// sidecars were granted at least this many.

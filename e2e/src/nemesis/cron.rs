@@ -182,7 +182,7 @@ impl CronReport {
     ///
     /// Both functions are given a period. `may_lose_marks` says whether a fault can have destroyed
     /// a mark. `may_hide_holder` says whether a fault can have left a hold that no run uses,
-    /// because its owner has died or does not know of it.
+    /// because its owner has died, does not know of it, or is late in releasing it.
     pub fn violations(
         &self,
         may_lose_marks: impl Fn(Instant, Instant) -> bool,

@@ -147,7 +147,7 @@ impl RoundPlan {
             max_faults,
         );
 
-        // The flood comes first, so that no earlier fault excuses a lease that it costs.
+        // The flood comes first, so that no earlier fault excuses a lease that is lost during it.
         plan.faults.sort_by_key(|fault| *fault != Fault::Overload);
 
         // This fault takes longer than all others together, so only every fourth round has it.
