@@ -317,15 +317,20 @@ fn later_shared_lease_gets_a_new_backend_token() {
     assert_eq!(harness.take_grant().token.get(), 9 * 1024);
 }
 
-/// Such a backend does not order shared tokens across sidecars.
-#[test]
-fn later_shared_lease_uses_the_old_backend_token_if_the_backend_returns_none() {
-    let mut harness = SlotHarness::new(QueueOrder::Fifo);
+/// Creates a slot that has granted one shared lease, from a hold with the token 7.
+fn slot_with_shared_lease(order: QueueOrder) -> SlotHarness {
+    let mut harness = SlotHarness::new(order);
     harness.acquire(LockMode::Shared, 0, RenewMode::Auto);
     let (call_id, _) = harness.take_call();
     harness.respond(call_id, grant_response(7, None));
     harness.take_grant();
+    harness
+}
 
+/// Such a backend does not order shared tokens across sidecars.
+#[test]
+fn later_shared_lease_uses_the_old_backend_token_if_the_backend_returns_none() {
+    let mut harness = slot_with_shared_lease(QueueOrder::Fifo);
     harness
         .advance_ms(1)
         .acquire(LockMode::Shared, 0, RenewMode::Auto);
@@ -345,11 +350,7 @@ fn later_shared_lease_uses_the_old_backend_token_if_the_backend_returns_none() {
 
 #[test]
 fn failing_token_requests_do_not_cost_the_hold() {
-    let mut harness = SlotHarness::new(QueueOrder::Any);
-    harness.acquire(LockMode::Shared, 0, RenewMode::Auto);
-    let (call_id, _) = harness.take_call();
-    harness.respond(call_id, grant_response(7, None));
-    harness.take_grant();
+    let mut harness = slot_with_shared_lease(QueueOrder::Any);
     harness
         .advance_ms(1)
         .acquire(LockMode::Shared, 60_000, RenewMode::Auto);
