@@ -80,6 +80,9 @@ async fn run_rounds(backend: BackendSetup, packets: Option<PacketFilter>) -> u32
     // So each level of guarantees needs only one round that has tested enough.
     let mut is_tested_by_level = BTreeMap::new();
     for seed in seeds {
+        // A round that panics prints no report.
+        eprintln!("{backend}: starting seed {seed}");
+
         let plans = [
             Some(RoundPlan::strict(backend, seed)),
             RoundPlan::lossy(backend, seed),
