@@ -71,7 +71,7 @@ impl BackendServers {
     }
 
     /// Injects a fault into one primary, or into all of them for a restart. Then waits until every
-    /// primary has a replica that has caught up.
+    /// primary has a replica that has caught up, and accepts the commands of the next fault.
     fn fail_over(&self, fault: Fault, shard: usize, duration: Duration) {
         let pairs = self.pairs();
         let pair = pairs[shard % pairs.len()];
@@ -90,6 +90,9 @@ impl BackendServers {
 
         for pair in pairs {
             pair.wait_until_synced();
+        }
+        if let Self::Cluster(servers) = self {
+            servers.wait_until_up();
         }
     }
 }

@@ -84,8 +84,7 @@ impl RedisClusterSet {
         // slot, the primary and the replica.
         wait_until("all nodes agree on the slots", || {
             set.nodes().all(|node| {
-                node.run::<String>(&["CLUSTER", "INFO"])
-                    .contains("cluster_state:ok")
+                is_up(node)
                     && matches!(node.run(&["CLUSTER", "SLOTS"]), Value::Array(ranges)
                         if ranges.len() == 3 && ranges.iter().all(|range|
                             matches!(range, Value::Array(range) if range.len() == 4)))
@@ -105,6 +104,15 @@ impl RedisClusterSet {
 
     fn nodes(&self) -> impl Iterator<Item = &RedisServer> {
         self.primaries.iter().chain(&self.replicas)
+    }
+
+    /// Waits until no node replies with `CLUSTERDOWN`. A node does that for a few seconds after it
+    /// has started, and until it has learned of a failover.
+    ///
+    /// # Panics
+    /// If that takes too long.
+    pub fn wait_until_up(&self) {
+        wait_until("all nodes serve clients", || self.nodes().all(is_up));
     }
 
     /// Sets `cluster-node-timeout` on every node, and persists it across restarts.
@@ -155,6 +163,11 @@ impl RedisClusterSet {
             (0..self.primaries.len()).find(|index| self.pair(*index).0.into_iter().any(serves_key));
         (owner.expect("a node has the slot"), slot)
     }
+}
+
+fn is_up(node: &RedisServer) -> bool {
+    let info: String = node.run(&["CLUSTER", "INFO"]);
+    info.contains("cluster_state:ok")
 }
 
 /// Starts a node without slots, and returns it with its cluster bus port.

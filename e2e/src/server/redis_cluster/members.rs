@@ -92,13 +92,7 @@ impl RedisClusterSet {
                 .all(|node| ids.iter().all(|id| knows(node, id)))
         });
 
-        for node in self.pair(index).0 {
-            // A new node replies with CLUSTERDOWN for a few seconds.
-            wait_until("the new node serves clients", || {
-                let info: String = node.run(&["CLUSTER", "INFO"]);
-                info.contains("cluster_state:ok")
-            });
-        }
+        self.wait_until_up();
 
         self.set_node_timeout(self.node_timeout);
         index
