@@ -268,6 +268,8 @@ async fn forward(
 }
 
 /// Replaces each port that appears as a whole word, not as part of a longer number or name.
+///
+/// A RESP integer is a port only if it follows the host. Otherwise it can be a hash slot.
 fn replace_ports(data: &mut [u8], ports: &[[String; 2]]) {
     let mut offset = 0;
     while offset < data.len() {
@@ -275,8 +277,13 @@ fn replace_ports(data: &mut [u8], ports: &[[String; 2]]) {
             .iter()
             .take_while(|byte| byte.is_ascii_alphanumeric())
             .count();
-        let word = &mut data[offset..offset + length];
-        if let Some([_, replacement]) = ports.iter().find(|[port, _]| port.as_bytes() == word) {
+        let (before, rest) = data.split_at_mut(offset);
+        let word = &mut rest[..length];
+
+        let is_other_integer = before.ends_with(b"\n:") && !before.ends_with(b"127.0.0.1\r\n:");
+        if !is_other_integer
+            && let Some([_, replacement]) = ports.iter().find(|[port, _]| port.as_bytes() == word)
+        {
             word.copy_from_slice(replacement.as_bytes());
         }
         offset += length + 1;
@@ -296,12 +303,22 @@ mod tests {
                 "-MOVED 7 127.0.0.1:40001\r\n",
                 "-MOVED 7 127.0.0.1:50001\r\n",
             ),
-            (":40001", ":50001"),
+            ("127.0.0.1\r\n:40001", "127.0.0.1\r\n:50001"),
             (":1740001234\r\n$6\r\na40001", ":1740001234\r\n$6\r\na40001"),
         ] {
             let mut data = response.as_bytes().to_vec();
             replace_ports(&mut data, &ports);
             assert_eq!(String::from_utf8_lossy(&data), expected);
         }
+    }
+
+    #[test]
+    fn a_hash_slot_with_the_number_of_a_port_is_not_replaced() {
+        let slot_range =
+            |port| format!("*3\r\n:15298\r\n:15298\r\n*2\r\n$9\r\n127.0.0.1\r\n:{port}\r\n");
+
+        let mut data = slot_range(15298).into_bytes();
+        replace_ports(&mut data, &[["15298".to_owned(), "50001".to_owned()]]);
+        assert_eq!(String::from_utf8_lossy(&data), slot_range(50001));
     }
 }
