@@ -12,6 +12,9 @@ use crate::server::{redis::RedisServer, replication::ReplicationPair};
 
 /// The number of primaries in the Redis Cluster.
 const SHARDS: usize = 3;
+/// Matches the Redis keys of the locks whose names start with the number of a round. Each flood
+/// leaves hundreds of others, whose moves would split the slot map into thousands of ranges.
+const ROUND_KEYS: &str = "*|[0-9]*";
 
 impl NemesisHarness {
     /// Injects `fault` if it is a server fault and the servers have replicas. Otherwise does
@@ -83,7 +86,7 @@ impl BackendServers {
             (Fault::RestartServer, _) => pairs.iter().copied().for_each(ReplicationPair::restart),
             (Fault::IsolateServer, Self::Sentinel(servers)) => servers.isolate_primary(duration),
             (Fault::MoveSlots, Self::Cluster(servers)) => {
-                servers.migrate_used_slots(shard, (shard + 1) % SHARDS);
+                servers.migrate_used_slots(ROUND_KEYS, shard, (shard + 1) % SHARDS);
             }
             _ => {}
         }

@@ -84,7 +84,7 @@ pub enum Fault {
     /// One of several servers is cut off from the others for more than a ttl, but still accepts
     /// clients.
     IsolateServer,
-    /// All hash slots that contain keys move from one Redis Cluster node to another.
+    /// The hash slots of the rounds' keys move from one Redis Cluster node to another.
     MoveSlots,
     /// A replica that lacks the latest writes replaces its primary, while the policies do not wait
     /// for replicas.

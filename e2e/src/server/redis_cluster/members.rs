@@ -44,10 +44,11 @@ impl RedisClusterSet {
         drop(source.try_run::<String>(&assign));
     }
 
-    /// Migrates every slot of the shard `from` that contains a key to the shard `to`.
-    pub fn migrate_used_slots(&self, from: usize, to: usize) {
+    /// Migrates every slot of the shard `from` to the shard `to`, if it contains a key that matches
+    /// the glob `pattern`.
+    pub fn migrate_used_slots(&self, pattern: &str, from: usize, to: usize) {
         let source = self.current_primary(from);
-        let names: Vec<String> = source.run(&["KEYS", "*"]);
+        let names: Vec<String> = source.run(&["KEYS", pattern]);
         let mut slots: Vec<u16> = names
             .iter()
             .map(|name| source.run(&["CLUSTER", "KEYSLOT", name]))

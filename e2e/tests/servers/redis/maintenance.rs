@@ -416,7 +416,7 @@ async fn cluster_resharding() {
         set.finish_migration(slot, shard, added);
         assert!(set.primaries()[added].run::<bool>(&["EXISTS", &head]));
     }
-    set.migrate_used_slots(0, added);
+    set.migrate_used_slots("*", 0, added);
     scenario.settle().await;
     drop(set.remove_shard(added, 1));
 
