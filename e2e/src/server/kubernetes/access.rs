@@ -10,6 +10,10 @@ use serde_json::{Value, json};
 
 use super::KubernetesServer;
 
+/// How long a service account's token is valid, in seconds: one year. No kubelet rotates these
+/// tokens, so they must outlast the longest run of the nemesis.
+const TOKEN_LIFETIME_SECS: i64 = 365 * 24 * 3_600;
+
 /// One rule of an RBAC role.
 pub type RbacRule = PolicyRule;
 
@@ -75,7 +79,7 @@ impl ApiAccount {
         &self.name
     }
 
-    /// The bearer token. A service account's token is valid for one hour.
+    /// The bearer token. A service account's token is valid for one year.
     pub fn token(&self) -> &str {
         &self.token
     }
@@ -109,7 +113,7 @@ impl KubernetesServer {
         let accounts: Api<ServiceAccount> = Api::namespaced(self.client(), namespace);
         let request = TokenRequest {
             spec: TokenRequestSpec {
-                expiration_seconds: Some(3600),
+                expiration_seconds: Some(TOKEN_LIFETIME_SECS),
                 ..TokenRequestSpec::default()
             },
             ..TokenRequest::default()
