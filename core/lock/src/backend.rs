@@ -65,8 +65,9 @@ pub trait Backend: Send + Sync + 'static {
     /// [`BackendEvent::MayBeFree`] when it should retry. If `queue_entry` is `None`, any existing
     /// queue entry of the attempt is removed.
     ///
-    /// The granted token is larger than all earlier tokens of this key, even across restarts,
-    /// expiry and loss of the server's data (within the limits of the [`SafetyClass`]).
+    /// The granted token is larger than all earlier tokens of this key, even across restarts and
+    /// expiry. After a loss of the server's data, that depends on a clock. `docs/known-limits.md`
+    /// lists the cases in which tokens decrease or repeat.
     async fn acquire(&self, request: &AcquireRequest) -> Result<AcquireResponse, BackendError>;
 
     /// Extends a hold to `ttl` from now, or returns [`RenewResponse::NotOwner`] if this id no
