@@ -501,7 +501,7 @@ impl<'a> RecordUpdate<'a> {
 
     /// Returns a token that is larger than the last one, regardless of the clock. It is also at
     /// least the wall clock, so that tokens keep increasing after the server was restored from a
-    /// backup.
+    /// backup, unless they were ahead of the clock.
     fn next_token(&self) -> Result<u64, CapacityError> {
         let last = self.record.token.max(self.context.floor);
         let next = last.saturating_add(1).max(self.context.clock_token());
