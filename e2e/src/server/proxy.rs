@@ -135,6 +135,9 @@ impl TcpProxy {
     /// A client that discovers the servers' addresses from one of them then reaches all of them
     /// through proxies. Only the first call has an effect.
     ///
+    /// Each read of up to 16 KiB is rewritten by itself, so an address that spans two reads is
+    /// missed. That can happen in the slot map of a Redis Cluster with many ranges.
+    ///
     /// # Panics
     /// If a port and its replacement differ in their number of digits.
     pub fn rewrite_ports(&self, ports: impl Iterator<Item = (u16, u16)>) {
