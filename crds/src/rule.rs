@@ -4,7 +4,7 @@
 //!
 //! A rule is written once, from [conditions](condition) that provide both forms. There is no CEL
 //! interpreter, because it would make the sidecar too large
-//! (`docs/development/decisions/12-no-cel-interpreter.md`). A table of test cases checks that the
+//! (`docs/development/decisions.md`). A table of test cases checks that the
 //! two forms agree.
 
 pub(crate) mod condition;

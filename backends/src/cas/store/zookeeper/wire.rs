@@ -7,7 +7,7 @@
 //! The `zookeeper-client` crate is not suitable: its connection is a detached task with an
 //! unbounded queue, it sends requests that their callers have cancelled, and it stays connected to
 //! a server that responds to pings but not to requests. See
-//! `docs/development/decisions/11-own-zookeeper-protocol.md`.
+//! `docs/development/decisions.md`.
 
 use bytes::Buf as _;
 
