@@ -1,7 +1,7 @@
 //! Scenarios with a leader and its idle standbys.
 //!
 //! Each standby writes its own entry every few minutes. Set `PAWL_STANDBY_SECONDS=300` to include
-//! those writes, as the figures in `docs/development/servers.md` do.
+//! those writes, as the figure for Kubernetes in `docs/development/scale.md` does.
 
 use std::time::Duration;
 
