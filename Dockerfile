@@ -6,7 +6,7 @@
 # were linked with, and no shell. The public root certificates are compiled into the programs.
 
 # The image that compiles the programs. It must be a Debian with Rust and a C compiler.
-ARG BUILD_IMAGE=docker.io/library/rust:1.95.0-bookworm
+ARG BUILD_IMAGE=docker.io/library/rust:1.100.1-bookworm
 # The image that the programs are added to. Its /lib must not be a symbolic link.
 ARG BASE_IMAGE=scratch
 # With `prebuilt`, nothing is compiled, and the context is the output of scripts/image-files.

@@ -42,7 +42,7 @@ jobs:
     timeout-minutes: 60
     # A plain Debian, which the README says is sufficient. rust-toolchain.toml selects the compiler.
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The tests create namespaces, mounts and cgroups, and keep data in /dev/shm.
       # Patroni's restart hangs unless an init process reaps orphans.
       options: --init --privileged --cgroupns=host --shm-size=2g

@@ -1,10 +1,7 @@
 //! Parses policy files. A file contains a single YAML or JSON document without duplicate keys.
 
-use std::fmt;
-
-use serde::Deserialize;
-use serde::de::{self, Deserializer, MapAccess, SeqAccess, Visitor};
-use serde_json::{Map, Number, Value};
+use serde_json::{Map, Value};
+use serde_saphyr::budget::BudgetBreach;
 
 use crate::LockPolicy;
 use crate::{Violation, structure, validate::validate};
@@ -12,9 +9,11 @@ use crate::{Violation, structure, validate::validate};
 /// The maximum size of a policy document, in bytes.
 pub const MAX_DOCUMENT_BYTES: usize = 64 * 1024;
 
-/// The maximum nesting depth of brackets in YAML. Parsing time is quadratic in this depth, so a
-/// document that consists only of opening brackets would take seconds.
-const MAX_DEPTH: usize = 100;
+/// The maximum size of a document's strings after its aliases have been expanded, in bytes.
+const MAX_EXPANDED_BYTES: usize = 4 * MAX_DOCUMENT_BYTES;
+
+/// The maximum nesting depth of lists and objects.
+const MAX_DEPTH: usize = 64;
 
 /// Why a document could not be parsed as a policy. The messages name fields and positions, but do
 /// not quote values.
@@ -23,7 +22,10 @@ pub enum PolicyParseError {
     /// The input is longer than [`MAX_DOCUMENT_BYTES`].
     #[error("the document is longer than {MAX_DOCUMENT_BYTES} bytes")]
     TooLong,
-    /// Brackets are nested more than 100 levels deep.
+    /// Aliases expand the input to far more than [`MAX_DOCUMENT_BYTES`].
+    #[error("the document's aliases expand to too much data")]
+    TooManyAliases,
+    /// Lists and objects are nested more than 64 levels deep.
     #[error("the document is nested too deeply")]
     TooDeep,
     /// The input contains only whitespace and comments.
@@ -44,12 +46,29 @@ impl PolicyParseError {
     /// Returns the value of the `reason` metric label for this error.
     pub const fn category(&self) -> &'static str {
         match self {
-            Self::TooLong => "too_long",
+            Self::TooLong | Self::TooManyAliases => "too_long",
             Self::TooDeep => "too_deep",
             Self::Empty => "empty",
             Self::MultipleDocuments => "several",
             Self::Syntax(_) => "syntax",
             Self::Invalid(_) => "refused",
+        }
+    }
+}
+
+impl From<serde_saphyr::Error> for PolicyParseError {
+    fn from(error: serde_saphyr::Error) -> Self {
+        use serde_saphyr::Error;
+
+        match error {
+            Error::AliasError { error, .. } => Self::from(*error),
+            Error::Budget {
+                breach: BudgetBreach::Depth { .. },
+                ..
+            } => Self::TooDeep,
+            // Without aliases, a document within the size limit reaches no other limit.
+            Error::Budget { .. } => Self::TooManyAliases,
+            error => Self::Syntax(error.render_with_formatter(&serde_saphyr::UserMessageFormatter)),
         }
     }
 }
@@ -64,18 +83,12 @@ fn join_violations(violations: &[Violation]) -> String {
 
 /// Parses a policy and checks it with [`validate`].
 ///
-/// Input that starts with `{` is parsed as JSON, and anything else as YAML. The amount of work is
-/// bounded for any input.
+/// The amount of work is bounded for any input.
 ///
 /// # Errors
 /// Returns a [`PolicyParseError`] if the input is malformed or is not a valid policy.
 pub fn parse(text: &str) -> Result<LockPolicy, PolicyParseError> {
-    let document = parse_document(text)?;
-    if document.is_null() {
-        return Err(PolicyParseError::Empty);
-    }
-
-    validate(&document).map_err(PolicyParseError::Invalid)
+    validate(&parse_document(text)?).map_err(PolicyParseError::Invalid)
 }
 
 /// Returns the `metadata.name` of a well-formed document, even if [`parse`] rejects it as a policy.
@@ -98,152 +111,42 @@ pub fn set_field(document: &mut Value, path: &str, text: &str) {
         &mut parent[name]
     });
 
-    let parsed = structure::is_non_string_field(path).then(|| parse_yaml(text).ok());
+    let parsed = structure::is_non_string_field(path).then(|| parse_document(text).ok());
     *field = parsed.flatten().unwrap_or_else(|| text.into());
 }
 
-/// Parses YAML or JSON without validating it as a policy.
+/// Parses YAML, of which JSON is a subset, without validating it as a policy.
 fn parse_document(text: &str) -> Result<Value, PolicyParseError> {
     if text.len() > MAX_DOCUMENT_BYTES {
         return Err(PolicyParseError::TooLong);
     }
 
-    // Skip the byte order mark, if there is one.
-    let text = text.strip_prefix('\u{feff}').unwrap_or(text);
-    if text.trim_start().starts_with('{') {
-        parse_json(text)
-    } else {
-        parse_yaml(text)
-    }
-}
+    let options = serde_saphyr::options! {
+        budget: serde_saphyr::budget! {
+            max_depth: MAX_DEPTH,
+            max_documents: MAX_DOCUMENT_BYTES,
+            max_nodes: 2 * MAX_DOCUMENT_BYTES,
+            max_total_scalar_bytes: MAX_EXPANDED_BYTES,
+            max_recorded_anchor_events: MAX_DOCUMENT_BYTES,
+            max_recorded_anchor_bytes: MAX_EXPANDED_BYTES,
+        },
+        // A snippet would quote the document, which may have a password by mistake.
+        with_snippet: false,
+        // Otherwise a long run of comments would exceed a limit.
+        emit_comments: false,
+        reject_unsupported_tags: true,
+        // Names such as `no`, `007` and `1_000` need no quotes.
+        strict_booleans: true,
+        leading_zero_numbers_as_strings: true,
+        underscored_numbers_as_strings: true,
+    };
 
-fn parse_json(text: &str) -> Result<Value, PolicyParseError> {
-    serde_json::from_str(text)
-        .map(|StrictValue(value)| value)
-        .map_err(|error| PolicyParseError::Syntax(error.to_string()))
-}
-
-fn parse_yaml(text: &str) -> Result<Value, PolicyParseError> {
-    if text
-        .lines()
-        .all(|line| line.trim().is_empty() || line.trim_start().starts_with('#'))
-    {
-        return Err(PolicyParseError::Empty);
-    }
-    if is_too_deep(text) {
-        return Err(PolicyParseError::TooDeep);
-    }
-
-    let mut result = Value::Null;
-    for document in serde_yaml::Deserializer::from_str(text) {
-        let StrictValue(value) = StrictValue::deserialize(document)
-            .map_err(|error| PolicyParseError::Syntax(error.to_string()))?;
-
-        // Tools that join or split manifests leave a `---` at the start or the end, which produces
-        // an empty document.
-        if value.is_null() {
-            continue;
-        }
-        if !result.is_null() {
-            return Err(PolicyParseError::MultipleDocuments);
-        }
-
-        result = value;
-    }
-
-    Ok(result)
-}
-
-/// Returns whether more than [`MAX_DEPTH`] brackets are open at any point.
-///
-/// Brackets in strings and comments are counted too. That is harmless, because a policy has few of
-/// them and they are usually balanced.
-fn is_too_deep(text: &str) -> bool {
-    let mut depth = 0_usize;
-    text.bytes().any(|byte| {
-        match byte {
-            b'[' | b'{' => depth += 1,
-            b']' | b'}' => depth = depth.saturating_sub(1),
-            _ => {}
-        }
-        depth > MAX_DEPTH
-    })
-}
-
-/// A JSON value that fails to deserialize if it has duplicate keys. Common parsers silently keep
-/// the last duplicate, whereas a reviewer may read only the first.
-struct StrictValue(Value);
-
-impl<'de> Deserialize<'de> for StrictValue {
-    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
-        deserializer
-            .deserialize_any(StrictValueVisitor)
-            .map(StrictValue)
-    }
-}
-
-struct StrictValueVisitor;
-
-impl<'de> Visitor<'de> for StrictValueVisitor {
-    type Value = Value;
-
-    fn expecting(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str("a plain value without tags")
-    }
-
-    /// Called for an empty YAML document.
-    fn visit_none<E>(self) -> Result<Value, E> {
-        Ok(Value::Null)
-    }
-
-    fn visit_unit<E>(self) -> Result<Value, E> {
-        Ok(Value::Null)
-    }
-
-    fn visit_bool<E>(self, value: bool) -> Result<Value, E> {
-        Ok(Value::Bool(value))
-    }
-
-    fn visit_i64<E>(self, value: i64) -> Result<Value, E> {
-        Ok(Value::Number(value.into()))
-    }
-
-    fn visit_u64<E>(self, value: u64) -> Result<Value, E> {
-        Ok(Value::Number(value.into()))
-    }
-
-    fn visit_f64<E: de::Error>(self, value: f64) -> Result<Value, E> {
-        Number::from_f64(value)
-            .map(Value::Number)
-            .ok_or_else(|| E::custom("a number must be finite"))
-    }
-
-    fn visit_str<E>(self, value: &str) -> Result<Value, E> {
-        Ok(Value::String(value.to_owned()))
-    }
-
-    fn visit_seq<A: SeqAccess<'de>>(self, mut items: A) -> Result<Value, A::Error> {
-        let mut list = Vec::new();
-        while let Some(StrictValue(item)) = items.next_element()? {
-            list.push(item);
-        }
-        Ok(Value::Array(list))
-    }
-
-    fn visit_map<A: MapAccess<'de>>(self, mut entries: A) -> Result<Value, A::Error> {
-        let mut object = Map::new();
-        while let Some(key) = entries.next_key::<String>()? {
-            if object.contains_key(&key) {
-                return Err(de::Error::custom(format_args!(
-                    "duplicate field {}",
-                    key.escape_debug()
-                )));
-            }
-
-            let StrictValue(value) = entries.next_value()?;
-            object.insert(key, value);
-        }
-        Ok(Value::Object(object))
+    // This skips empty documents, such as that after a final `---`.
+    let mut documents: Vec<Value> = serde_saphyr::from_multiple_with_options(text, options)?;
+    match documents.pop() {
+        None => Err(PolicyParseError::Empty),
+        Some(document) if documents.is_empty() => Ok(document),
+        Some(_) => Err(PolicyParseError::MultipleDocuments),
     }
 }
 

@@ -70,7 +70,7 @@ fn testdata(name: &str) -> PathBuf {
 }
 
 fn read_yaml<T: for<'de> Deserialize<'de>>(path: &Path) -> T {
-    serde_yaml::from_str(&fs::read_to_string(path).unwrap()).unwrap()
+    serde_saphyr::from_str(&fs::read_to_string(path).unwrap()).unwrap()
 }
 
 /// Loads the base policies from `testdata/policies`, sorted by name.

@@ -4,7 +4,7 @@
 use std::fmt::Display;
 use std::io::{self, Write as _};
 
-use comfy_table::{CellAlignment, Table, TableComponent, presets::UTF8_HORIZONTAL_ONLY};
+use comfy_table::{CellAlignment, LineStyle, Table, presets::UTF8_HORIZONTAL_ONLY};
 
 /// A table column: its header, and a function that formats its cell for a row.
 pub(crate) type TableColumn<T> = (&'static str, fn(&T) -> String);
@@ -24,9 +24,7 @@ pub(crate) fn format_table<T, const N: usize>(columns: &[TableColumn<T>; N], row
     let cells = |row| columns.map(|(_, cell)| cell(row));
     let mut table = Table::new();
     table
-        .load_preset(UTF8_HORIZONTAL_ONLY)
-        .remove_style(TableComponent::HorizontalLines)
-        .remove_style(TableComponent::MiddleIntersections)
+        .load_style(UTF8_HORIZONTAL_ONLY.row_separator(LineStyle::none()))
         .set_header(columns.map(|(header, _)| header))
         .add_rows(rows.iter().map(cells));
 

@@ -1,5 +1,4 @@
-//! TLS for connections to backends, using rustls and ring. The server's certificate is always
-//! verified.
+//! TLS for connections to backends, using rustls. The server's certificate is always verified.
 //!
 //! [`ClientTls`] holds a policy's TLS settings, [`TlsMaterial`] is built from those settings and
 //! the policy's secret files, and [`ReloadingTls`] rebuilds it when the files change.
@@ -155,14 +154,10 @@ impl TlsError {
     }
 }
 
-/// Returns ring, the only cryptography provider that the process uses. It is created once.
-#[expect(
-    deprecated,
-    reason = "we accept that ring has no post-quantum key exchange"
-)]
+/// Returns aws-lc-rs, the only cryptography provider that the process uses. It is created once.
 pub fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: OnceLock<Arc<CryptoProvider>> = OnceLock::new();
-    Arc::clone(PROVIDER.get_or_init(|| Arc::new(rustls::crypto::ring::default_provider())))
+    Arc::clone(PROVIDER.get_or_init(|| Arc::new(rustls::crypto::aws_lc_rs::default_provider())))
 }
 
 /// The TLS configuration of a policy, built from its files.

@@ -33,7 +33,7 @@ fn yaml_and_json_parse_to_the_same_policy() {
 
 #[test]
 fn fields_that_the_api_server_adds_are_accepted() {
-    let mut document: Value = serde_yaml::from_str(YAML).unwrap();
+    let mut document: Value = serde_saphyr::from_str(YAML).unwrap();
     document["status"] = serde_json::json!({"conditions": "whatever", "newer": 1});
     document["metadata"]["managedFields"] = serde_json::json!([{"manager": "kubectl"}]);
     document["metadata"]["creationTimestamp"] = "2026-01-01T00:00:00Z".into();

@@ -6,7 +6,7 @@ use super::*;
 const FULL_POLICY_YAML: &str = include_str!("../../testdata/policies/everything.yaml");
 
 fn full_policy() -> Value {
-    serde_yaml::from_str(FULL_POLICY_YAML).unwrap()
+    serde_saphyr::from_str(FULL_POLICY_YAML).unwrap()
 }
 
 /// Collects the JSON pointer of `value` and of everything nested in it.

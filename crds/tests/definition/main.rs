@@ -51,7 +51,7 @@ fn root_schema(definition: &Value) -> &Value {
 
 #[test]
 fn golden_the_definition_matches_the_types() {
-    let yaml = serde_yaml::to_string(&generate_crd()).unwrap();
+    let yaml = serde_saphyr::to_string(&generate_crd()).unwrap();
     assert_golden(
         "lockpolicies.pawl.dev.yaml",
         &format!(

@@ -39,7 +39,7 @@ impl DatabaseDriver for SqliteDriver {
     async fn connect(&self) -> Result<Box<dyn DatabaseConnection>, StoreError> {
         let path = self.0.clone();
         let connection = run_blocking(move || {
-            let connection = rusqlite::Connection::open(path)?;
+            let mut connection = rusqlite::Connection::open(path)?;
             connection.busy_handler(Some(wait_while_busy))?;
 
             // With these settings, a power failure may lose the latest commits, but a process crash

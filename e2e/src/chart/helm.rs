@@ -2,7 +2,6 @@
 
 use std::{ffi::OsStr, process::Command};
 
-use serde::Deserialize as _;
 use serde_json::Value;
 use tempfile::TempDir;
 
@@ -94,10 +93,7 @@ impl Helm {
 /// Parses a YAML stream, and returns its non-empty documents.
 ///
 /// # Panics
-/// If `text` is not valid YAML.
+/// If `text` is not valid YAML, or repeats a key.
 pub fn parse_documents(text: &str) -> Vec<Value> {
-    serde_yaml::Deserializer::from_str(text)
-        .map(|document| Value::deserialize(document).expect("valid YAML"))
-        .filter(|document| !document.is_null())
-        .collect()
+    serde_saphyr::from_multiple(text).expect("valid YAML")
 }

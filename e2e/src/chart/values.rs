@@ -25,7 +25,7 @@ pub struct ValuesField {
 /// # Panics
 /// If `yaml` is not valid YAML, or a field has no comment directly above it.
 pub fn parse_fields(yaml: &str) -> Vec<ValuesField> {
-    let values: Value = serde_yaml::from_str(yaml).expect("values.yaml is YAML");
+    let values: Value = serde_saphyr::from_str(yaml).expect("values.yaml is YAML");
     let mut fields = Vec::new();
     let mut comment: Vec<&str> = Vec::new();
     // The keys that enclose the current line, each with its indentation.

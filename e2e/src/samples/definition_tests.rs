@@ -7,7 +7,7 @@ use super::read_samples;
 const CURRENT_CRD: &str = include_str!("../../../crds/lockpolicies.pawl.dev.yaml");
 
 fn spec_schema(crd: &str) -> Value {
-    let crd: Value = serde_yaml::from_str(crd).unwrap();
+    let crd: Value = serde_saphyr::from_str(crd).unwrap();
     crd["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"].clone()
 }
 

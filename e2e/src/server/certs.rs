@@ -169,7 +169,7 @@ impl CertificateAuthority {
         let provider = pawl_kit::tls::provider();
         let builder = ClientConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
-            .expect("ring supports these TLS versions")
+            .expect("the provider supports these TLS versions")
             .with_root_certificates(roots);
 
         Arc::new(match identity {

@@ -270,7 +270,7 @@ while :; do
 done"#;
     let pod = pod_with_script(name, "'data,work'", "", script);
 
-    let mut pod: Value = serde_yaml::from_str(&pod).unwrap();
+    let mut pod: Value = serde_saphyr::from_str(&pod).unwrap();
     // The application can signal the sidecar only if they share a user and a process namespace.
     pod["spec"]["shareProcessNamespace"] = true.into();
     pod["spec"]["securityContext"]["runAsUser"] = 65_532.into();
@@ -362,7 +362,7 @@ pub(super) fn a_crashed_application_reacquires_its_key_after_a_ttl(kube: &KubeCl
         namespace,
         &policy_manifest("jobs", "{memory: {}}", "lease: {ttl: 5s}"),
     );
-    let mut app: Value = serde_yaml::from_str(&pod_manifest("app", "jobs", "")).unwrap();
+    let mut app: Value = serde_saphyr::from_str(&pod_manifest("app", "jobs", "")).unwrap();
     app["spec"]["restartPolicy"] = "Always".into();
     kube.apply(namespace, &app.to_string());
     kube.wait_for_pod(namespace, "app");

@@ -66,7 +66,7 @@ pub(super) fn a_service_follows_the_leader(kube: &KubeCluster) {
 fn documented(text: &str) -> Value {
     let page = read_file(&repo_root().join("docs/leader.md"));
     let mut blocks = page.split("```").filter_map(|it| it.strip_prefix("yaml\n"));
-    serde_yaml::from_str(blocks.find(|block| block.contains(text)).unwrap()).unwrap()
+    serde_saphyr::from_str(blocks.find(|block| block.contains(text)).unwrap()).unwrap()
 }
 
 /// Applies the page's manifest, which has two replicas behind a Service.

@@ -93,7 +93,7 @@ fn mesh_pod_manifest(is_native: bool) -> String {
     } else {
         "pawl.dev/bypass-mesh: 'true'"
     };
-    let mut pod: Value = serde_yaml::from_str(&pod_manifest("one", "locks", annotation)).unwrap();
+    let mut pod: Value = serde_saphyr::from_str(&pod_manifest("one", "locks", annotation)).unwrap();
     pod["metadata"]["labels"][MESH_LABEL] = is_native.to_string().into();
 
     let mut early = pod["spec"]["containers"][0].clone();

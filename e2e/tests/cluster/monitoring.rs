@@ -92,14 +92,14 @@ fn shortened_rules() -> Value {
             )
             .replace(&format!("for: {minutes}m\n"), &format!("for: {seconds}s\n"));
     }
-    serde_yaml::from_str(&text).unwrap()
+    serde_saphyr::from_str(&text).unwrap()
 }
 
 /// Returns the chart's rule `PawlBackendDown` with its original durations. An additional label
 /// distinguishes its alert from that of the shortened rule.
 fn real_time_rule() -> Value {
     let rules: Value =
-        serde_yaml::from_str(&read_file(&chart_dir("pawl").join("files/alerts.yaml"))).unwrap();
+        serde_saphyr::from_str(&read_file(&chart_dir("pawl").join("files/alerts.yaml"))).unwrap();
     let mut rule = rules["groups"]
         .as_array()
         .unwrap()

@@ -20,7 +20,7 @@ pub(super) fn every_example_is_accepted(kube: &KubeCluster) {
     for entry in fs::read_dir(directory).unwrap() {
         let text = fs::read_to_string(entry.unwrap().path()).unwrap();
         kube.apply(namespace, &text);
-        let policy: Value = serde_yaml::from_str(&text).unwrap();
+        let policy: Value = serde_saphyr::from_str(&text).unwrap();
         names.push(policy["metadata"]["name"].as_str().unwrap().to_owned());
     }
     assert!(names.len() >= 6, "{names:?}");
@@ -61,7 +61,7 @@ pub(super) fn every_invalid_policy_is_refused_with_its_message(kube: &KubeCluste
     let testdata = ClusterLayout::checkout().join("crds/testdata");
     let read = |path: &Path| fs::read_to_string(path).unwrap();
     let cases: Vec<RefusalCase> =
-        serde_yaml::from_str(&read(&testdata.join("refused.yaml"))).unwrap();
+        serde_saphyr::from_str(&read(&testdata.join("refused.yaml"))).unwrap();
 
     let mut mismatches = Vec::new();
     let server_checks = ["rule", "schema", "strict"];
@@ -80,7 +80,7 @@ pub(super) fn every_invalid_policy_is_refused_with_its_message(kube: &KubeCluste
 
     let manifest = |number: usize, case: &RefusalCase| {
         let base = read(&testdata.join(format!("policies/{}.yaml", case.base)));
-        let mut document: Value = serde_yaml::from_str(&base).unwrap();
+        let mut document: Value = serde_saphyr::from_str(&base).unwrap();
         document["metadata"]["name"] = json!(format!("case-{number}"));
         for (path, value) in &case.set {
             set_field(&mut document, path, value);

@@ -23,7 +23,7 @@ pub fn policy(input: &[u8]) {
     if let Ok(raw) = serde_json::from_str(text) {
         check_observed_policy(raw);
     } else if text.len() <= MAX_DOCUMENT_BYTES
-        && let Ok(raw) = serde_yaml::from_str(text)
+        && let Ok(raw) = serde_saphyr::from_str(text)
     {
         check_observed_policy(raw);
     }

@@ -73,12 +73,12 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// The delay after a failed accept, which usually means that the system is out of resources.
 const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Builds the webhook's TLS configuration: TLS 1.2 and 1.3 with ring, and no client certificates.
+/// Builds the webhook's TLS configuration: TLS 1.2 and 1.3, and no client certificates.
 /// The server's certificate comes from `resolver`.
 pub fn server_config(resolver: Arc<dyn ResolvesServerCert>) -> Arc<ServerConfig> {
     let mut config = ServerConfig::builder_with_provider(pawl_kit::tls::provider())
         .with_safe_default_protocol_versions()
-        .expect("ring has cipher suites for TLS 1.2 and 1.3")
+        .expect("the provider has cipher suites for TLS 1.2 and 1.3")
         .with_no_client_auth()
         .with_cert_resolver(resolver);
     config.alpn_protocols = vec![b"http/1.1".to_vec()];

@@ -16,7 +16,7 @@ fn workspace_root() -> PathBuf {
 
 fn load_spec() -> Value {
     let text = fs::read_to_string(workspace_root().join("docs/openapi.yaml")).unwrap();
-    serde_yaml::from_str(&text).unwrap()
+    serde_saphyr::from_str(&text).unwrap()
 }
 
 #[test]

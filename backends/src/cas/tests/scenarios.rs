@@ -1,7 +1,7 @@
 //! Scripted scenarios for orderings of events that the random worlds reach too rarely.
 
 use pawl_lock::{
-    Backend as _, BackendToken, Deadline, HoldId, Occurrence,
+    BackendToken, Deadline, HoldId, Occurrence,
     backend::{
         AcquireRequest, AcquireResponse, BackendEvent, EventHandler, QueueEntry, ReleaseRequest,
         RenewRequest, RenewResponse,

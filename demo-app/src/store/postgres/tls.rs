@@ -1,4 +1,4 @@
-//! TLS for Postgres connections, using rustls and ring.
+//! TLS for Postgres connections, using rustls.
 //!
 //! The URL's `sslmode` selects whether TLS is used: `disable`, `prefer` (the default) or `require`.
 //! Whenever it is used, the server's certificate is verified.
@@ -36,11 +36,7 @@ pub(super) fn connector(ca_file: Option<&Path>) -> Result<MakeRustlsConnect, Sto
         }
     }
 
-    #[expect(
-        deprecated,
-        reason = "we accept that ring has no post-quantum key exchange"
-    )]
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let config = ClientConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .map_err(|e| StoreError::CaFile(e.to_string()))?

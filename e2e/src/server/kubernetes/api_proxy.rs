@@ -80,7 +80,7 @@ impl ApiProxy {
         let provider = pawl_kit::tls::provider();
         let tls = rustls::ServerConfig::builder_with_provider(provider)
             .with_safe_default_protocol_versions()
-            .expect("ring supports these TLS versions")
+            .expect("the provider supports these TLS versions")
             .with_no_client_auth()
             .with_single_cert(
                 vec![certificate.expect("valid PEM")],

@@ -10,11 +10,11 @@ use kube::{
     discovery::{Scope, pinned_kind},
     runtime::wait::{await_condition, conditions::is_crd_established},
 };
-use serde::Deserialize as _;
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::KubernetesServer;
+use crate::chart::helm::parse_documents;
 
 /// How long a new custom resource definition may take to be served.
 const CRD_TIMEOUT: Duration = Duration::from_secs(30);
@@ -72,13 +72,6 @@ pub async fn apply_values(client: &Client, objects: &[Value]) {
         let object = serde_json::from_value(object.clone()).expect("a valid object");
         apply_one(client, &object).await;
     }
-}
-
-fn parse_documents(text: &str) -> Vec<Value> {
-    serde_yaml::Deserializer::from_str(text)
-        .map(|document| Value::deserialize(document).expect("valid YAML"))
-        .filter(|document| !document.is_null())
-        .collect()
 }
 
 async fn apply_one(client: &Client, object: &DynamicObject) {

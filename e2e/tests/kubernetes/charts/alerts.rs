@@ -36,7 +36,7 @@ fn run_promtool(arguments: &[&str]) {
 
 /// Returns the alert rules of all groups.
 fn rules() -> Vec<Value> {
-    let file: Value = serde_yaml::from_str(&read_file(&rules_file())).expect("valid YAML");
+    let file: Value = serde_saphyr::from_str(&read_file(&rules_file())).expect("valid YAML");
     let groups = file["groups"].as_array().expect("the file has groups");
     groups
         .iter()
@@ -96,7 +96,7 @@ fn the_dashboard_counts_the_same_losses_as_the_alert() {
 /// Every rule has a test in which it fires and one in which it does not.
 #[test]
 fn each_rule_is_tested_both_firing_and_silent() {
-    let file: Value = serde_yaml::from_str(&read_file(&tests_file())).expect("valid YAML");
+    let file: Value = serde_saphyr::from_str(&read_file(&tests_file())).expect("valid YAML");
     let tests = file["tests"].as_array().expect("the file has tests");
 
     let mut tested_outcomes: BTreeMap<&str, BTreeSet<bool>> = BTreeMap::new();

@@ -60,7 +60,7 @@ fn the_values_control_whether_the_definition_is_rendered_and_kept() {
             .find(|object| object["kind"] == "CustomResourceDefinition")
     };
     let text = read_file(&repo_root().join("crds/lockpolicies.pawl.dev.yaml"));
-    let original: Value = serde_yaml::from_str(&text).expect("valid YAML");
+    let original: Value = serde_saphyr::from_str(&text).expect("valid YAML");
 
     let kept = render(&[]).expect("the definition is rendered");
     assert_eq!(kept["spec"], original["spec"]);

@@ -1,7 +1,6 @@
 //! Tests how `commonLabels` combines with the other labels of an object.
 
 use pawl_e2e::chart::helm::{Helm, parse_documents};
-use serde::Deserialize as _;
 use serde_json::{Map, Value};
 
 /// The labels that the charts set on every object, and that no selector uses.
@@ -32,11 +31,7 @@ fn assert_labels_are_merged(chart: &str, values: &str) {
     let arguments = ["--set", values, "--set-json", &common];
     let rendered = helm.template(chart, &arguments).unwrap();
 
-    // Like Kustomize, and unlike a JSON value, a YAML value refuses duplicate keys.
-    for document in serde_yaml::Deserializer::from_str(&rendered) {
-        serde_yaml::Value::deserialize(document).expect("no key is repeated");
-    }
-
+    // Like Kustomize, this refuses duplicate keys.
     let after = parse_documents(&rendered);
     for (old, new) in before.iter().zip(&after) {
         assert_eq!(new["spec"]["selector"], old["spec"]["selector"]);

@@ -12,7 +12,7 @@ const RAW_URL_PREFIX: &str = "https://raw.githubusercontent.com/pawl-dev/pawl/ma
 
 /// Parses the `Chart.yaml` of a chart.
 fn chart_metadata(chart: &str) -> Value {
-    serde_yaml::from_str(&read_file(&chart_dir(chart).join("Chart.yaml")))
+    serde_saphyr::from_str(&read_file(&chart_dir(chart).join("Chart.yaml")))
         .expect("Chart.yaml is YAML")
 }
 
@@ -21,7 +21,7 @@ fn chart_metadata(chart: &str) -> Value {
 fn annotation_list(metadata: &Value, name: &str) -> Vec<Value> {
     let text = &metadata["annotations"][format!("artifacthub.io/{name}")];
     text.as_str().map_or_else(Vec::new, |text| {
-        serde_yaml::from_str(text).unwrap_or_else(|error| panic!("{name}: {error}"))
+        serde_saphyr::from_str(text).unwrap_or_else(|error| panic!("{name}: {error}"))
     })
 }
 
@@ -51,7 +51,7 @@ fn artifact_hub_shows_the_images_that_the_chart_uses() {
 #[test]
 fn artifact_hub_shows_the_definition_and_examples_of_the_documentation() {
     let metadata = chart_metadata("pawl");
-    let definition: Value = serde_yaml::from_str(&read_file(
+    let definition: Value = serde_saphyr::from_str(&read_file(
         &repo_root().join("crds/lockpolicies.pawl.dev.yaml"),
     ))
     .unwrap();

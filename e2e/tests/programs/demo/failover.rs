@@ -32,7 +32,7 @@ fn default_spec(url: &str) -> Value {
 
 /// Returns a policy with the settings that the page recommends.
 fn short_pause_spec(url: &str) -> Value {
-    let documented: Value = serde_yaml::from_str(&code_block(PAGE, "maxTtl")).unwrap();
+    let documented: Value = serde_saphyr::from_str(&code_block(PAGE, "maxTtl")).unwrap();
     let mut spec = default_spec(url);
     spec["lease"] = documented["spec"]["lease"].clone();
     spec

@@ -152,7 +152,7 @@ async fn without_durable_grants_that_kill_gives_two_holders() {
 async fn the_bank_keeps_paying_through_the_maintenance_of_patroni() {
     let mut blocks = include_str!("../../../../docs/postgres-failover.md").split("```");
     let settings = blocks.find_map(|block| block.strip_prefix("yaml\n# Patroni\n"));
-    let cluster = PatroniCluster::start(&serde_yaml::from_str(settings.unwrap()).unwrap()).await;
+    let cluster = PatroniCluster::start(&serde_saphyr::from_str(settings.unwrap()).unwrap()).await;
     let url = cluster.url();
     let mode = PostgresMode::Advisory;
 

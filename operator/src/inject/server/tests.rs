@@ -38,7 +38,7 @@ impl TestServer {
     async fn start(max_connections: usize) -> Self {
         let generated = rcgen::generate_simple_self_signed([SERVER_NAME.to_owned()]).unwrap();
         let key = PrivatePkcs8KeyDer::from(generated.signing_key.serialize_der());
-        let key = rustls::crypto::ring::sign::any_supported_type(&key.into()).unwrap();
+        let key = rustls::crypto::aws_lc_rs::sign::any_supported_type(&key.into()).unwrap();
         let mut resolver = ResolvesServerCertUsingSni::new();
         let certified = CertifiedKey::new(vec![generated.cert.der().clone()], key);
         resolver.add(SERVER_NAME, certified).unwrap();

@@ -61,12 +61,12 @@ async fn an_edit_cannot_move_the_keys_of_a_correctness_policy() {
     let api: Api<DynamicObject> = Api::namespaced_with(harness.server.client(), "shop", &kind);
 
     let cases: Vec<PolicyChangeCase> =
-        serde_yaml::from_str(&read_file(&testdata("changes.yaml"))).expect("a list of cases");
+        serde_saphyr::from_str(&read_file(&testdata("changes.yaml"))).expect("a list of cases");
     assert!(cases.len() > 20, "{}", cases.len());
 
     for (number, case) in cases.iter().enumerate() {
         let base = read_file(&testdata(&format!("policies/{}.yaml", case.base)));
-        let mut document: Value = serde_yaml::from_str(&base).expect("valid YAML");
+        let mut document: Value = serde_saphyr::from_str(&base).expect("valid YAML");
         let name = format!("case-{number}");
         document["metadata"] = json!({"name": name, "namespace": "shop"});
         set_fields(&mut document, &case.from);
