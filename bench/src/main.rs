@@ -113,7 +113,8 @@ async fn measure(cases: &[BenchCase], dir: &Path, settings: RunSettings) -> Resu
         eprintln!("  {:.0?}", clock.now().saturating_since(start));
     }
 
-    print!("{}", table::render_all(&bench.results));
+    println!("{}", table::render_figures(&bench.results));
+    print!("{}", table::render_growth(&bench.results));
     if !failed.is_empty() {
         eprintln!("These cases failed, and their remaining rows keep earlier figures: {failed:?}");
     }

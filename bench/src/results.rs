@@ -15,8 +15,8 @@ type ChartRenderer = fn(&BenchResults) -> Result<String, Error>;
 
 /// The pages in `docs`, each with the function that renders its table.
 const PAGES: [(&str, TableRenderer); 3] = [
-    ("performance.md", table::render_summary),
-    ("development/measurements.md", table::render_all),
+    ("performance.md", table::render_figures),
+    ("development/measurements.md", table::render_growth),
     ("development/scale.md", table::render_fleet),
 ];
 
@@ -229,8 +229,8 @@ mod tests {
         for dir in ["performance", "development"] {
             fs::create_dir(docs.path().join(dir)).unwrap();
         }
-        let [short, page, scale] = PAGES.map(|(name, _)| docs.path().join(name));
-        for page in [&short, &page, &scale] {
+        let pages = PAGES.map(|(name, _)| docs.path().join(name));
+        for page in &pages {
             fs::write(page, format!("a\n{START_MARKER}old\n{END_MARKER}\nb")).unwrap();
         }
 
@@ -254,13 +254,9 @@ mod tests {
             publish(run.path(), docs.path()).unwrap();
         }
 
-        let summary = fs::read_to_string(short).unwrap();
-        assert!(summary.contains("| 9 ms |") && summary.contains("Measured on: third."));
-
-        let text = fs::read_to_string(page).unwrap();
-        for (value, machine) in [("| 9 ms |", "| third |"), ("| 8 MB |", "| second |")] {
-            let is_row = |line: &str| line.contains(value) && line.contains(machine);
-            assert!(text.lines().any(is_row), "{text}");
+        let text = fs::read_to_string(&pages[0]).unwrap();
+        for expected in ["| **9 ms** |", "| **8 MB** |", " on: second; third."] {
+            assert!(text.contains(expected), "{text}");
         }
         assert!(text.starts_with("a\n") && text.ends_with("\nb") && !text.contains("old\n"));
     }

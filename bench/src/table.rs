@@ -1,5 +1,4 @@
-//! Defines the rows of the results table and their targets, and renders the table as Markdown, both
-//! in full and as a summary for users.
+//! Defines the rows of the results and their targets, and renders the results as Markdown.
 
 use std::{collections::BTreeSet, fmt::Write as _};
 
@@ -7,7 +6,6 @@ use TargetBound::{AtLeast, AtMost, Unbounded};
 
 use crate::{
     bench::to_f64,
-    compare::HOT_KEY_HOLDS_MS,
     results::{BenchResults, FleetLoad, FleetRole, Measurement, SidecarUsage},
 };
 
@@ -22,83 +20,78 @@ enum TargetBound {
 /// A row's id in the results, its description, its unit (`x` for a ratio) and its target.
 type TableRow = (&'static str, &'static str, &'static str, TargetBound);
 
+/// A table of the page for users.
+struct ResultTable {
+    heading: &'static str,
+    /// The value of `CASE` with which `make bench` measures the rows.
+    cases: &'static str,
+    rows: &'static [TableRow],
+}
+
 #[rustfmt::skip]
-const ROWS: &[TableRow] = &[
-    ("python-hop-fresh", "Python client, one hop: fresh key", "x", Unbounded),
-    ("node-hop-fresh", "Node.js client, one hop: fresh key", "x", Unbounded),
-    ("java-hop-fresh", "Java client, one hop: fresh key", "x", Unbounded),
-    ("go-hop-fresh", "Go client, one hop: fresh key", "x", Unbounded),
-    ("python-local-fresh", "Python client, loopback: fresh key", "x", Unbounded),
-    ("node-local-fresh", "Node.js client, loopback: fresh key", "x", Unbounded),
-    ("java-local-fresh", "Java client, loopback: fresh key", "x", Unbounded),
-    ("go-local-fresh", "Go client, loopback: fresh key", "x", Unbounded),
-    ("redis-hot-2ms", "Redis, one hop: throughput of a hot key, held for 2 ms", "x", Unbounded),
-    ("redis-hot-20ms", "Redis, one hop: throughput of a hot key, held for 20 ms", "x", Unbounded),
-    ("postgres-hot-2ms", "Postgres, one hop: throughput of a hot key, held for 2 ms", "x", Unbounded),
-    ("postgres-hot-20ms", "Postgres, one hop: throughput of a hot key, held for 20 ms", "x", Unbounded),
-    ("pgbouncer-hot-2ms", "PgBouncer, one hop: throughput of a hot key, held for 2 ms", "x", Unbounded),
-    ("pgbouncer-hot-20ms", "PgBouncer, one hop: throughput of a hot key, held for 20 ms", "x", Unbounded),
-    ("etcd-hot-2ms", "etcd, one hop: throughput of a hot key, held for 2 ms", "x", Unbounded),
-    ("etcd-hot-20ms", "etcd, one hop: throughput of a hot key, held for 20 ms", "x", Unbounded),
-    ("redis-hop-fresh", "Redis, one hop: fresh key", "x", AtMost(0.75)),
-    ("redis-hop-same", "Redis, one hop: same key", "x", Unbounded),
-    ("redis-hop-handover", "Redis, one hop: hand-over", "x", AtMost(0.05)),
-    ("redis-local-fresh", "Redis, loopback: fresh key", "x", AtMost(1.3)),
-    ("redis-local-throughput", "Redis, loopback: throughput of 64 callers, fresh keys", "x", AtLeast(0.8)),
-    ("redis-local-throughput-go", "Redis, loopback: the same, Go client", "x", Unbounded),
-    ("postgres-hop-fresh", "Postgres, one hop: fresh key", "x", Unbounded),
-    ("postgres-hop-fresh-row", "Postgres, one hop: fresh key, Row mode", "x", Unbounded),
-    ("postgres-hop-same", "Postgres, one hop: same key", "x", Unbounded),
-    ("postgres-hop-handover", "Postgres, one hop: hand-over", "x", AtMost(4.0)),
-    ("postgres-local-fresh", "Postgres, loopback: fresh key", "x", Unbounded),
-    ("postgres-local-fresh-row", "Postgres, loopback: fresh key, Row mode", "x", Unbounded),
-    ("postgres-lossless", "Postgres, one hop: a lossless schema against the default", "x", Unbounded),
-    ("postgres-cpu", "Postgres: the server's CPU time for a lock of 20 ms", "x", Unbounded),
-    ("postgres-statements", "Postgres: statements for a lock of 20 ms", "", Unbounded),
-    ("postgres-statements-row", "Postgres: the same, Row mode", "", Unbounded),
-    ("etcd-hop-fresh", "etcd, one hop: fresh key", "x", AtMost(1.15)),
-    ("zookeeper-hop-fresh", "ZooKeeper, one hop: fresh key", "x", AtMost(1.15)),
-    ("redis-held", "10,000 held: Redis", " scripts/s", AtMost(30.0)),
-    ("etcd-held", "10,000 held: etcd", " writes/s", AtMost(2.0)),
-    ("zookeeper-held", "10,000 held: ZooKeeper", " writes/s", AtMost(2.0)),
-    ("redis-residue", "Redis: a released key is gone after", " min", Unbounded),
-    ("postgres-residue", "Postgres: a released key is gone after", " min", Unbounded),
-    ("memory-idle", "Resident memory when idle", " MiB", Unbounded),
-    ("ready", "Ready after the start", " ms", AtMost(20.0)),
-    ("program", "Size of the program", " MB", Unbounded),
+const TABLES: &[ResultTable] = &[
+    ResultTable { heading: "a cycle with a fresh key on Redis", cases: "clients", rows: &[
+        ("python-hop-fresh", "Python client, one hop", "x", Unbounded),
+        ("node-hop-fresh", "Node.js client, one hop", "x", Unbounded),
+        ("java-hop-fresh", "Java client, one hop", "x", Unbounded),
+        ("go-hop-fresh", "Go client, one hop", "x", Unbounded),
+        ("python-local-fresh", "Python client, loopback", "x", Unbounded),
+        ("node-local-fresh", "Node.js client, loopback", "x", Unbounded),
+        ("java-local-fresh", "Java client, loopback", "x", Unbounded),
+        ("go-local-fresh", "Go client, loopback", "x", Unbounded),
+    ] },
+    ResultTable { heading: "throughput of a hot key", cases: "hot-key", rows: &[
+        ("redis-hot-2ms", "Redis, 2 ms", "x", Unbounded),
+        ("redis-hot-20ms", "Redis, 20 ms", "x", Unbounded),
+        ("postgres-hot-2ms", "Postgres, 2 ms", "x", Unbounded),
+        ("postgres-hot-20ms", "Postgres, 20 ms", "x", Unbounded),
+        ("pgbouncer-hot-2ms", "PgBouncer, 2 ms", "x", Unbounded),
+        ("pgbouncer-hot-20ms", "PgBouncer, 20 ms", "x", Unbounded),
+        ("etcd-hot-2ms", "etcd, 2 ms", "x", Unbounded),
+        ("etcd-hot-20ms", "etcd, 20 ms", "x", Unbounded),
+    ] },
+    ResultTable { heading: "cycles on Redis", cases: "redis", rows: &[
+        ("redis-hop-fresh", "Redis, one hop: fresh key", "x", AtMost(0.75)),
+        ("redis-hop-same", "Redis, one hop: same key", "x", Unbounded),
+        ("redis-hop-handover", "Redis, one hop: hand-over", "x", AtMost(0.05)),
+        ("redis-local-fresh", "Redis, loopback: fresh key", "x", AtMost(1.3)),
+        ("redis-local-throughput", "Redis, loopback: throughput, 64 callers", "x", AtLeast(0.8)),
+        ("redis-local-throughput-go", "Redis, loopback: the same, Go client", "x", Unbounded),
+    ] },
+    ResultTable { heading: "cycles on other servers", cases: "'postgres etcd zookeeper'", rows: &[
+        ("postgres-hop-fresh", "Postgres, one hop: fresh key", "x", Unbounded),
+        ("postgres-hop-fresh-row", "Postgres, one hop: fresh key, Row mode", "x", Unbounded),
+        ("postgres-hop-same", "Postgres, one hop: same key", "x", Unbounded),
+        ("postgres-hop-handover", "Postgres, one hop: hand-over", "x", AtMost(4.0)),
+        ("postgres-local-fresh", "Postgres, loopback: fresh key", "x", Unbounded),
+        ("postgres-local-fresh-row", "Postgres, loopback: fresh key, Row mode", "x", Unbounded),
+        ("postgres-lossless", "Postgres, one hop: a lossless schema", "x", Unbounded),
+        ("postgres-cpu", "Postgres: the server's CPU time for a lock of 20 ms", "x", Unbounded),
+        ("postgres-statements", "Postgres: statements for a lock of 20 ms, against 2 for an advisory lock", "", Unbounded),
+        ("postgres-statements-row", "Postgres: the same, Row mode", "", Unbounded),
+        ("etcd-hop-fresh", "etcd, one hop: fresh key", "x", AtMost(1.15)),
+        ("zookeeper-hop-fresh", "ZooKeeper, one hop: fresh key", "x", AtMost(1.15)),
+    ] },
+    ResultTable { heading: "load on the server", cases: "'held residue'", rows: &[
+        ("redis-held", "Redis, with 10,000 held locks", " scripts/s", AtMost(30.0)),
+        ("etcd-held", "etcd, with 10,000 held locks", " writes/s", AtMost(2.0)),
+        ("zookeeper-held", "ZooKeeper, with 10,000 held locks", " writes/s", AtMost(2.0)),
+        ("redis-residue", "Redis: a released key is gone after", " min", Unbounded),
+        ("postgres-residue", "Postgres: a released key is gone after", " min", Unbounded),
+    ] },
+    ResultTable { heading: "the sidecar", cases: "memory", rows: &[
+        ("memory-idle", "Resident memory when idle", " MiB", Unbounded),
+        ("ready", "Ready after the start", " ms", AtMost(20.0)),
+        ("program", "Size of the program", " MB", Unbounded),
+    ] },
 ];
 
-/// The prefix of each client library's rows, its language, and the library that it is compared to.
-const CLIENTS: [(&str, &str, &str); 4] = [
-    ("python", "Python", "redis-py"),
-    ("node", "Node.js", "redlock"),
-    ("java", "Java", "Redisson"),
-    ("go", "Go", "redsync"),
-];
-
-/// The ids of the rows in the summary for users, with descriptions that need no further context.
-#[rustfmt::skip]
-const SUMMARY_ROWS: &[(&str, &str)] = &[
-    ("redis-hop-same", "The same key again and again, on Redis one hop away"),
-    ("redis-hop-handover", "From a release to a waiter in another pod, on Redis"),
-    ("postgres-hop-fresh", "A cycle on Postgres, one hop away"),
-    ("postgres-hop-handover", "From a release to a waiter, on Postgres"),
-    ("postgres-local-fresh", "A cycle on Postgres on the same machine"),
-    ("postgres-local-fresh-row", "The same in Row mode"),
-    ("postgres-lossless", "A lossless schema against the default"),
-    ("postgres-cpu", "The CPU time of Postgres for a lock of 20 ms"),
-    ("postgres-statements", "Its statements, against 2 for an advisory lock"),
-    ("postgres-statements-row", "Its statements in Row mode"),
-    ("etcd-hop-fresh", "A cycle on etcd, one hop away"),
-    ("zookeeper-hop-fresh", "A cycle on ZooKeeper, one hop away"),
-    ("redis-residue", "Until a released key is gone from Redis"),
-    ("postgres-residue", "Until it is gone from Postgres"),
-    ("memory-idle", "Resident memory of an idle sidecar"),
-    ("ready", "From the start of a sidecar until it is ready"),
-];
+fn all_rows() -> impl Iterator<Item = TableRow> {
+    TABLES.iter().flat_map(|table| table.rows).copied()
+}
 
 fn find_row(id: &str) -> Option<TableRow> {
-    ROWS.iter().copied().find(|(row_id, ..)| *row_id == id)
+    all_rows().find(|(row_id, ..)| *row_id == id)
 }
 
 pub(crate) fn has_row(id: &str) -> bool {
@@ -108,81 +101,56 @@ pub(crate) fn has_row(id: &str) -> bool {
 /// Returns the description and the result of each measured row that has the time of a cycle with a
 /// fresh key.
 pub(crate) fn fresh_key_rows(results: &BenchResults) -> Vec<(&'static str, &Measurement)> {
-    ROWS.iter()
-        .copied()
+    all_rows()
         .filter(|(id, ..)| id.ends_with("-fresh"))
         .filter_map(|(id, description, ..)| Some((description, results.figures.get(id)?)))
         .collect()
 }
 
-/// Renders the summary for users as Markdown, without targets.
-pub fn render_summary(results: &BenchResults) -> String {
-    let mut text = render_clients(results) + &render_hot_keys(results);
-    text +=
-        "\n| with a minimal HTTP client | result | backend calls | details |\n|---|---|---|---|\n";
-    let mut machines = BTreeSet::new();
-    for &(id, description) in SUMMARY_ROWS {
-        if let Some(((_, _, unit, _), measurement)) = find_row(id).zip(results.figures.get(id)) {
-            let result = format_range(measurement, unit)
-                .unwrap_or_else(|| format_number(measurement.value) + unit);
-            let (calls, details) = (format_calls(measurement), &measurement.details);
-            // Writing to a string cannot fail.
-            let _ = writeln!(text, "| {description} | {result} | {calls} | {details} |");
-            machines.insert(measurement.machine.as_str());
-        }
-    }
-
-    text + &render_machines(machines)
+/// Renders the measured rows as Markdown, without their targets.
+pub fn render_figures(results: &BenchResults) -> String {
+    let tables = TABLES
+        .iter()
+        .filter_map(|table| render_table(table, results));
+    Vec::from_iter(tables).join("\n")
 }
 
-/// Renders the line below a table that names the machines of its rows.
-fn render_machines(machines: BTreeSet<&str>) -> String {
+/// Returns `None` if no row of `table` has been measured.
+fn render_table(table: &ResultTable, results: &BenchResults) -> Option<String> {
+    let heading = table.heading;
+    let mut text = format!("| {heading} | result | calls | details |\n|---|---|---|---|\n");
+
+    let mut machines = BTreeSet::new();
+    for &(id, description, unit, _) in table.rows {
+        let Some(measurement) = results.figures.get(id) else {
+            continue;
+        };
+        let value = format_number(measurement.value);
+        let range = format_range(measurement, unit)
+            .map(|range| format!(" ({range})"))
+            .unwrap_or_default();
+        let calls = format_calls(measurement);
+        // With this unit, the rows of hot keys would be too wide for the page.
+        let details = measurement.details.replace(" grants/s", "/s");
+
+        // Writing to a string cannot fail.
+        let _ = writeln!(
+            text,
+            "| {description} | **{value}{unit}**{range} | {calls} | {details} |"
+        );
+        machines.insert(measurement.machine.as_str());
+    }
+
+    (!machines.is_empty()).then(|| text + &render_source(table.cases, machines))
+}
+
+/// Renders the line below a table that names the command and the machines of its rows.
+fn render_source(cases: &str, machines: BTreeSet<&str>) -> String {
     if machines.is_empty() {
         return String::new();
     }
-    format!("\nMeasured on: {}.\n", Vec::from_iter(machines).join("; "))
-}
-
-/// Renders the median and the range of each client library, at both distances.
-fn render_clients(results: &BenchResults) -> String {
-    let mut text = "| client | compared to | Redis one hop away | Redis on the same machine |\n\
-                    |---|---|---|---|\n"
-        .to_owned();
-
-    let mut machines = BTreeSet::new();
-    for (prefix, language, reference) in CLIENTS {
-        let [hop, local] = ["hop", "local"].map(|place| {
-            let measurement = results.figures.get(&format!("{prefix}-{place}-fresh"))?;
-            machines.insert(measurement.machine.as_str());
-            Some(format_ratio(measurement))
-        });
-        if let Some((hop, local)) = hop.zip(local) {
-            let _ = writeln!(text, "| {language} | {reference} | {hop} | {local} |");
-        }
-    }
-    text + &render_machines(machines)
-}
-
-fn render_hot_keys(results: &BenchResults) -> String {
-    let mut text =
-        "\n| ten pods want one key | held for | grants a second (more is better) | details |\n\
-                    |---|---|---|---|\n"
-            .to_owned();
-
-    let mut machines = BTreeSet::new();
-    for server in ["Redis", "Postgres", "PgBouncer", "etcd"] {
-        for hold_ms in HOT_KEY_HOLDS_MS {
-            let id = format!("{}-hot-{hold_ms}ms", server.to_lowercase());
-            if let Some(measurement) = results.figures.get(&id) {
-                let ratio = format_ratio(measurement);
-                // The heading names the unit.
-                let details = measurement.details.replace(" grants/s", "/s");
-                let _ = writeln!(text, "| {server} | {hold_ms} ms | {ratio} | {details} |");
-                machines.insert(measurement.machine.as_str());
-            }
-        }
-    }
-    text + &render_machines(machines)
+    let machines = Vec::from_iter(machines).join("; ");
+    format!("\nMeasured with `make bench CASE={cases}` on: {machines}.\n")
 }
 
 /// Renders the load of idle fleets as Markdown, and extrapolates that of holders.
@@ -210,7 +178,7 @@ pub fn render_fleet(results: &BenchResults) -> String {
     }
 
     let machines = results.fleet.iter().map(|load| load.machine.as_str());
-    [holders, standbys, estimates].join("\n") + &render_machines(machines.collect())
+    [holders, standbys, estimates].join("\n") + &render_source("fleet", machines.collect())
 }
 
 /// Formats a row of a table with `load`, scaled in proportion to `pods`.
@@ -222,35 +190,17 @@ fn format_load(load: &FleetLoad, pods: u16) -> String {
     format!("| {} | {pods} | {} |\n", load.server, cells.join(" | "))
 }
 
-/// Renders all rows, and the growth of a sidecar, as Markdown.
-pub fn render_all(results: &BenchResults) -> String {
-    let mut text =
-        "| | median | bound | | range | backend calls | details | measured | machine |\n\
-                    |---|---|---|---|---|---|---|---|---|\n"
-            .to_owned();
-    for row @ (id, description, ..) in ROWS.iter().copied() {
-        let _ = match results.figures.get(id) {
-            Some(measurement) => {
-                let cells = format_cells(row, measurement);
-                let Measurement { date, machine, .. } = measurement;
-                writeln!(text, "| {cells} | {date} | {machine} |")
-            }
-            None => {
-                let bound = format_bound(row);
-                writeln!(text, "| {description} | | {bound} | | | | | not yet | |")
-            }
-        };
+/// Renders what a sidecar needs for many leases as Markdown. Returns nothing if that was not measured.
+pub fn render_growth(results: &BenchResults) -> String {
+    if results.growth.is_empty() {
+        return String::new();
     }
-
-    text + &render_growth(results)
-}
-
-fn render_growth(results: &BenchResults) -> String {
-    let mut text = "\nEach cell has the figure at rest, and then that after a cut connection.\n\n\
-                    | server | leases | memory in MiB | CPU in millicores | longest stall in ms | lost leases | machine |\n\
-                    |---|---|---|---|---|---|---|\n"
+    let mut text = "Each cell has the figure at rest, and then that after a cut connection.\n\n\
+                    | server | leases | memory in MiB | CPU in millicores | longest stall in ms | lost leases |\n\
+                    |---|---|---|---|---|---|\n"
         .to_owned();
 
+    let mut machines = BTreeSet::new();
     for (server, points) in &results.growth {
         for point in points {
             let cell = |figure: fn(SidecarUsage) -> f64| {
@@ -259,23 +209,17 @@ fn render_growth(results: &BenchResults) -> String {
             };
             let _ = writeln!(
                 text,
-                "| {server} | {} | {} | {} | {} | {} | {} |",
+                "| {server} | {} | {} | {} | {} | {} |",
                 point.leases,
                 cell(|usage| usage.memory_mib),
                 cell(|usage| usage.cpu_millicores),
                 cell(|usage| usage.longest_stall_ms),
-                point.lost,
-                point.machine
+                point.lost
             );
+            machines.insert(point.machine.as_str());
         }
     }
-    text
-}
-
-/// Formats the median of a ratio, followed by its range.
-fn format_ratio(measurement: &Measurement) -> String {
-    let range = format_range(measurement, "x").unwrap_or_default();
-    format!("**{}x** ({range})", format_number(measurement.value))
+    text + &render_source("growth", machines)
 }
 
 fn format_range(measurement: &Measurement, unit: &str) -> Option<String> {
@@ -287,15 +231,9 @@ fn format_calls(measurement: &Measurement) -> String {
     calls.map(|calls| format!("{calls:.2}")).unwrap_or_default()
 }
 
-/// Formats one result for the terminal. Returns `None` if the table has no row `id`.
+/// Formats one result for the terminal, with its target. Returns `None` if no table has a row `id`.
 pub(crate) fn format_line(id: &str, measurement: &Measurement) -> Option<String> {
-    Some(format_cells(find_row(id)?, measurement))
-}
-
-fn format_cells(
-    row @ (_, description, unit, target): TableRow,
-    measurement: &Measurement,
-) -> String {
+    let (_, description, unit, target) = find_row(id)?;
     let status = match target {
         Unbounded => "",
         AtMost(max) if measurement.value <= max => "reached",
@@ -304,16 +242,16 @@ fn format_cells(
     };
 
     let value = format_number(measurement.value);
-    let bound = format_bound(row);
-    format!(
+    let bound = format_bound(target, unit);
+    Some(format!(
         "{description} | {value}{unit} | {bound} | {status} | {} | {} | {}",
         format_range(measurement, unit).unwrap_or_default(),
         format_calls(measurement),
         measurement.details
-    )
+    ))
 }
 
-fn format_bound((_, _, unit, bound): TableRow) -> String {
+fn format_bound(bound: TargetBound, unit: &str) -> String {
     match bound {
         Unbounded => String::new(),
         AtMost(max) => format!("≤ {max}{unit}"),
@@ -335,7 +273,10 @@ pub(crate) fn format_number(value: f64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use clap::ValueEnum as _;
+
     use super::*;
+    use crate::cases::BenchCase;
 
     #[test]
     fn a_missed_bound_is_marked() {
@@ -348,9 +289,11 @@ mod tests {
     }
 
     #[test]
-    fn the_rows_for_users_are_rows_of_the_table() {
-        for (id, _) in SUMMARY_ROWS {
-            assert!(has_row(id), "{id}");
+    fn each_table_names_cases_that_exist() {
+        for table in TABLES {
+            for case in table.cases.trim_matches('\'').split(' ') {
+                assert!(BenchCase::from_str(case, false).is_ok(), "{case}");
+            }
         }
     }
 
