@@ -63,12 +63,10 @@ impl PeerProcess {
     /// Installs the dependencies of the Python program, and starts it.
     pub(crate) fn python(bench: &Bench) -> Result<Self, Error> {
         let (dir, source) = (bench.dir.join("python-peer"), source_dir().join("python"));
-        if !dir.join("bin/pip").exists() {
-            run_command(Command::new("python3").args(["-m", "venv"]).arg(&dir))?;
-        }
         run_command(
-            Command::new(dir.join("bin/pip"))
-                .args(["install", "--requirement"])
+            Command::new(source_dir().join("../../scripts/need-venv"))
+                .arg(&dir)
+                .arg("--requirement")
                 .arg(source.join("requirements.txt")),
         )?;
 

@@ -13,7 +13,7 @@ use pawl_fixtures::sidecar::TestSidecar;
 /// The pinned version of Schemathesis, which generates requests from an OpenAPI document.
 const SCHEMATHESIS_VERSION: &str = "4.32.5";
 /// The pinned version of openapi-generator.
-const GENERATOR_VERSION: &str = "7.26.0";
+const GENERATOR_VERSION: &str = "7.29.0";
 /// What each program in `generated_clients` prints: the granted key, the status of a second
 /// acquire, the state of the lease, and the largest token from a response with an unknown field.
 const GENERATED_CLIENT_OUTPUT: &str = "account/42 423 held 9007199254740991\n";
@@ -92,7 +92,7 @@ fn generated_go_client_takes_a_lock() {
     generate_client("go", options, &project.join("pawl"));
     fs::write(
         project.join("go.mod"),
-        "module example.com/generated\ngo 1.23\n",
+        "module example.com/generated\ngo 1.27\n",
     )
     .unwrap();
     fs::write(
@@ -130,8 +130,8 @@ fn generated_java_client_takes_a_lock() {
 
     run(Command::new("mvn")
         .args(["--batch-mode", "--quiet"])
-        .arg("org.apache.maven.plugins:maven-compiler-plugin:3.14.0:compile")
-        .arg("org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies")
+        .arg("org.apache.maven.plugins:maven-compiler-plugin:3.16.0:compile")
+        .arg("org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies")
         .current_dir(project));
     let output = run(Command::new("java")
         .args(["-cp", "target/classes:target/dependency/*", "Main.java"])
@@ -162,14 +162,11 @@ pub(super) fn install_from_pypi(package: &str, version: &str) -> PathBuf {
     let _one_at_a_time = INSTALLATION.lock();
 
     let venv = repo_root().join(format!("target/{package}-{version}"));
-    let program = venv.join("bin").join(package);
-    if !program.exists() {
-        run(Command::new("python3").args(["-m", "venv"]).arg(&venv));
-        let requirement = format!("{package}=={version}");
-        run(Command::new(venv.join("bin/pip")).args(["install", "--quiet", &requirement]));
-    }
+    run(Command::new(repo_root().join("scripts/need-venv"))
+        .arg(&venv)
+        .arg(format!("{package}=={version}")));
 
-    program
+    venv.join("bin").join(package)
 }
 
 /// Runs a command that must succeed, and returns its standard output.

@@ -28,11 +28,10 @@ fn start(sidecar: &TestSidecar, program: &str, arguments: &[&str]) -> TestProces
 
 /// Returns a Python that has the client's dependency. `scripts/test-clients` uses the same one.
 fn install_python() -> String {
-    let script = "{ test -x $0/bin/pip || python3 -m venv $0; } && \
-                  $0/bin/pip install --quiet --requirement clients/python/requirements/quick.txt";
     let venv = "target/clients/python";
-    let output = Command::new("sh")
-        .args(["-c", script, venv])
+    let requirements = "clients/python/requirements/quick.txt";
+    let output = Command::new(repo_root().join("scripts/need-venv"))
+        .args([venv, "--requirement", requirements])
         .current_dir(repo_root())
         .output()
         .unwrap();
