@@ -11,8 +11,8 @@ import { type TestContext, test } from "node:test";
 import { Client } from "@pawl/client";
 import express from "express";
 import pg from "pg";
-import { deposit } from "../examples/express-route.js";
-import { PACKAGE, startSidecar } from "./sidecar.js";
+import { deposit } from "../../examples/express-route.ts";
+import { PACKAGE, startSidecar } from "../sidecar.ts";
 
 const headers = { "Content-Type": "application/json" };
 

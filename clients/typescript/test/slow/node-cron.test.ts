@@ -9,9 +9,9 @@ import { fileURLToPath } from "node:url";
 import { Client } from "@pawl/client";
 import { PawlCoordinator } from "@pawl/client/node-cron";
 import { MemorySidecar } from "@pawl/client/testing";
-import { startSidecar, temporaryDirectory, waitUntil } from "./sidecar.js";
+import { startSidecar, temporaryDirectory, waitUntil } from "../sidecar.ts";
 
-const REPLICA = fileURLToPath(new URL("cron-replica.js", import.meta.url));
+const REPLICA = fileURLToPath(new URL("cron-replica.ts", import.meta.url));
 const DATE = new Date("2027-01-31T03:00:00Z");
 const RUN = `backup:${DATE.toISOString()}`;
 

@@ -9,7 +9,7 @@ import type { AddressInfo } from "node:net";
 import { join } from "node:path";
 import { test } from "node:test";
 import { promisify } from "node:util";
-import { PACKAGE, startSidecar, temporaryDirectory } from "./sidecar.js";
+import { PACKAGE, startSidecar, temporaryDirectory } from "../sidecar.ts";
 
 const COMMONJS = `
 const { Client } = require("@pawl/client");
@@ -40,9 +40,9 @@ new Client().withLock("k", () => {}).then(() => {
 /** Prints each request that is traced. */
 const TRACED = `
 const { HttpInstrumentation } = require("@opentelemetry/instrumentation-http");
-const { NodeTracerProvider } = require("@opentelemetry/sdk-trace-node");
+const { TracerProvider } = require("@opentelemetry/sdk-trace");
 
-new NodeTracerProvider().register();
+require("@opentelemetry/api").trace.setGlobalTracerProvider(new TracerProvider());
 new HttpInstrumentation({ requestHook: (span, request) => console.log(request.path) });
 ${LOCK_AND_GET}`;
 
@@ -124,7 +124,7 @@ test("the package works in an empty project", async (t) => {
   });
 
   await t.test("in a bundle of esbuild", async () => {
-    await install("esbuild@0.28.2");
+    await install(...pinned("esbuild"));
     for (const [format, file] of Object.entries({ esm: "main.mjs", cjs: "main.cjs" })) {
       const options = ["--bundle", "--platform=node", `--format=${format}`];
       await run("node_modules/.bin/esbuild", ...options, `--outfile=bundle/${file}`, file);
@@ -134,9 +134,9 @@ test("the package works in an empty project", async (t) => {
 
   await t.test("under OpenTelemetry, which sees no lease id", async () => {
     await install(
-      "@opentelemetry/api@1.9.1",
-      "@opentelemetry/instrumentation-http@0.223.3",
-      "@opentelemetry/sdk-trace-node@2.12.2",
+      "@opentelemetry/api@1.10.0",
+      "@opentelemetry/instrumentation-http@0.303.0",
+      "@opentelemetry/sdk-trace@3.2.0",
     );
     writeFileSync(join(project, "traced.cjs"), TRACED);
     assert.equal(await run(process.execPath, "traced.cjs"), "/ordinary\n");
@@ -151,7 +151,7 @@ test("the package works in an empty project", async (t) => {
     await once(proxy.listen(0, "127.0.0.1"), "listening");
     t.after(() => proxy.close());
 
-    await install("global-agent@4.1.10");
+    await install("global-agent@4.1.11");
     writeFileSync(join(project, "proxied.cjs"), LOCK_AND_GET);
     const { port } = proxy.address() as AddressInfo;
     const setting = `GLOBAL_AGENT_HTTP_PROXY=http://127.0.0.1:${port}`;
@@ -171,10 +171,15 @@ test("the package works in an empty project", async (t) => {
     await run("node_modules/.bin/jest", "--runInBand", "--testMatch", "**/*.test.cjs");
   });
 
-  // With this setting, which NestJS projects have, TypeScript 5 ignores a package's `exports`.
+  await t.test("with the licence of the parser that it bundles", () => {
+    const bundle = join(project, "node_modules/@pawl/client/dist/event-parser.js");
+    const licence = readFileSync(join(PACKAGE, "node_modules/eventsource-parser/LICENSE"), "utf8");
+    assert.ok(readFileSync(bundle, "utf8").includes(licence.trim()));
+  });
+
+  // NestJS projects have this setting.
   await t.test("with TypeScript's module: commonjs", async () => {
-    const packages = ["typescript@5.9.3", ...pinned("@types/node")];
-    await install(...packages);
+    await install(...pinned("typescript", "@types/node"));
     writeFileSync(join(project, "nest.cts"), TYPESCRIPT);
 
     const options = ["--strict", "--target", "es2021", "--module", "commonjs", "--types", "node"];

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { describe, test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 import { Client } from "@pawl/client";
-import { startSidecar, waitUntil } from "./sidecar.js";
+import { startSidecar, waitUntil } from "../sidecar.ts";
 
 describe("the idle timeout", { concurrency: true }, () => {
   for (const address of ["url", "unixUrl"] as const) {

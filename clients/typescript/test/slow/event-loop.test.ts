@@ -7,7 +7,7 @@ import { test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 import { Worker } from "node:worker_threads";
 import { Client } from "@pawl/client";
-import { startSidecar } from "./sidecar.js";
+import { startSidecar } from "../sidecar.ts";
 
 const TTL_MS = 2000;
 
@@ -118,7 +118,7 @@ test("a lease ends when the machine has slept past its deadline", async (t) => {
 test("a busy worker thread holds its key until it is terminated", async (t) => {
   const { url } = await startSidecar(t);
   const locks = new Client({ url });
-  const worker = new Worker(new URL("busy-worker.js", import.meta.url), {
+  const worker = new Worker(new URL("busy-worker.ts", import.meta.url), {
     workerData: { url, ttlMs: TTL_MS },
   });
   t.after(() => worker.terminate());
