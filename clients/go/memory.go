@@ -122,7 +122,8 @@ func (m *MemorySidecar) Recover() {
 }
 
 // Reset loses all leases, and forgets all holds, marks and failures. Call it between tests that use
-// [SharedMemorySidecar].
+// [SharedMemorySidecar]. If a test leaves a lease in a [testing/synctest] bubble, call it inside
+// that bubble, because Go lets nobody else cancel the lease's context.
 func (m *MemorySidecar) Reset() {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -244,6 +245,10 @@ func (m *MemorySidecar) removeEndedClaims() {
 
 func (m *MemorySidecar) wakeWaiters() {
 	for _, c := range m.claims {
+		// Any other claim may have outlived its synctest bubble, whose channels must not be used.
+		if c.state != waiting {
+			continue
+		}
 		select {
 		case c.wake <- struct{}{}:
 		default:
