@@ -90,8 +90,8 @@ func Permits(n int) Option {
 }
 
 // Occurrence names the run of Once, for example with a date. All replicas must use the same name
-// for the same run, so format times in UTC. Leave it out if the key itself names a single run, as
-// the id of a message does.
+// for the same run, so they need the same time zone. Leave it out if the key itself names a single
+// run, as the id of a message does.
 func Occurrence(name string) Option {
 	return onlyFor("Occurrence", []operation{opOnce}, func(r *request) error {
 		if name == "" || !utf8.ValidString(name) {

@@ -38,7 +38,17 @@ func run(example func(context.Context, *pawl.Client) error) {
 }
 
 func main() {
-%s}
+	// A job that starts just before the local midnight belongs to the next day.
+	start := time.Date(2040, 1, 30, 23, 59, 55, 0, time.UTC)
+	time.Local = time.FixedZone("", int(time.Until(start).Seconds()))
+
+%s
+	run(func(ctx context.Context, locks *pawl.Client) error {
+		ran, err := locks.Once(ctx, "report", report, pawl.Occurrence("2040-01-31"))
+		fmt.Println("reported twice:", ran)
+		return err
+	})
+}
 `
 
 func TestReadmeWorksInAnEmptyProject(t *testing.T) {
@@ -61,7 +71,7 @@ func TestReadmeWorksInAnEmptyProject(t *testing.T) {
 	command.Env = append(os.Environ(), "CHECKOUT="+checkout, "GOPROXY=off", "PAWL_URL=memory:")
 
 	output, err := command.CombinedOutput()
-	want := "writing with the token 1\nsyncing\nreporting\nleading\n"
+	want := "writing with the token 1\nsyncing\nreporting\nleading\nreported twice: false\n"
 	if err != nil || !strings.HasSuffix(string(output), want) {
 		t.Fatalf("got %v and the output:\n%s\nwant it to end with:\n%s", err, output, want)
 	}
