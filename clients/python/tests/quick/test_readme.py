@@ -10,15 +10,25 @@ from pawl.testing import MemorySidecar
 PROJECT = Path(__file__).parents[2]
 PAGES = [PROJECT / "README.md", PROJECT / "../../docs/test-an-application.md"]
 TEXT = "".join(page.read_text(encoding="utf-8") for page in PAGES)
+EXAMPLES = re.findall(r"```python\n(.*?)```", TEXT, re.S)
 
 
-@pytest.mark.parametrize("code", re.findall(r"```python\n(.*?)```", TEXT, re.S))
-def test_the_code_runs(code, monkeypatch):
+@pytest.fixture(autouse=True)
+def shared_double(monkeypatch):
     monkeypatch.setenv("PAWL_URL", "memory:")
     MemorySidecar.shared().reset()
 
-    names = {}
+
+@pytest.mark.parametrize("code", EXAMPLES)
+def test_the_code_runs(code):
+    names = {"__name__": "__main__"}
     exec(code, names)
     for name, value in names.items():
         if name.startswith("test_"):
             value()
+
+
+@pytest.mark.parametrize("code", EXAMPLES)
+def test_the_code_takes_no_lock_when_the_child_of_a_process_pool_imports_it(code):
+    MemorySidecar.shared().fail()
+    exec(code, {"__name__": "__mp_main__"})
