@@ -10,14 +10,12 @@
  * @packageDocumentation
  */
 
+import { takeBackgroundRun, watchBackgroundRuns } from "./background-runs.js";
 import type { Client, OnceResult } from "./client.js";
 import { HeldError, InvalidError } from "./errors.js";
 import type { Lease, Work } from "./lease.js";
 import type { LeaseOptions, OnceOptions } from "./options.js";
 import { MAX_TIMER_MS } from "./time.js";
-
-/** Limits a run whose end node-cron never reports, such as a background task that is killed. */
-const DEFAULT_MAX_HOLD_MS = 3_600_000;
 
 /** A task watches no signal, so its lease has to outlast a short outage of the backend. */
 const DEFAULT_TTL_MS = 60_000;
@@ -44,9 +42,8 @@ interface Run {
  * and then skips its run. If the runner dies during that wait, the replica takes over. A task that
  * throws counts as done, because node-cron does not tell its coordinator the outcome.
  *
- * node-cron does not report the death of a background task's process either. A run therefore loses
- * its lease after `maxHoldMs`, and is not marked. The default is one hour, or the policy's
- * `lease.maxHold` if that is shorter. Raise it for a task that may take longer.
+ * A run keeps its lease until its task has ended, unless `maxHoldMs` or the policy's
+ * `lease.maxHold` limits it. If the process of a background task dies, the run ends without a mark.
  *
  * The default `ttlMs` is one minute, or less if `maxHoldMs` or the policy's `lease.maxTtl` is less.
  */
@@ -59,6 +56,7 @@ export class PawlCoordinator {
   constructor(client: Client, options: LeaseOptions = {}) {
     this.#client = client;
     this.#options = options;
+    watchBackgroundRuns();
   }
 
   /**
@@ -79,6 +77,7 @@ export class PawlCoordinator {
 
   /** Is called by node-cron before a run. If it rejects, node-cron logs that and skips the run. */
   async shouldRun(key: string, waitMs: number): Promise<boolean> {
+    const gone = takeBackgroundRun(key);
     const [, name, time] = RUN_KEY.exec(key) ?? [];
     if (name === undefined || time === undefined) {
       const message = `expected node-cron's key to be NAME:TIME, but it is ${key}`;
@@ -93,15 +92,16 @@ export class PawlCoordinator {
     signal?.addEventListener("abort", endWait);
 
     try {
-      const options = { ...this.#options, occurrence: new Date(time), waitMs, signal: wait.signal };
-      return await this.#start(key, name, options);
+      const cancel = gone ? AbortSignal.any([wait.signal, gone]) : wait.signal;
+      const options = { ...this.#options, occurrence: new Date(time), waitMs, signal: cancel };
+      return await this.#start(key, name, options, gone);
     } finally {
       signal?.removeEventListener("abort", endWait);
     }
   }
 
-  /** Returns whether the run has started. */
-  #start(key: string, name: string, options: OnceOptions): Promise<boolean> {
+  /** Returns whether the run has started. `gone` says that its background task has vanished. */
+  #start(key: string, name: string, options: OnceOptions, gone?: AbortSignal): Promise<boolean> {
     return new Promise((resolve, reject) => {
       // The work stands for the task, and lasts until node-cron calls `onComplete`.
       const work = (lease: Lease) =>
@@ -111,6 +111,7 @@ export class PawlCoordinator {
             throw new HeldError(`the run ${key} has not ended yet`, "held");
           }
 
+          gone?.throwIfAborted();
           const stopWatching = onAbandoned(lease, endWork);
           const complete = () => {
             stopWatching();
@@ -118,6 +119,13 @@ export class PawlCoordinator {
             return result;
           };
           this.#runs.set(key, { lease, complete });
+
+          // `once` has this signal too, so it releases the key without a mark.
+          gone?.addEventListener("abort", () => {
+            this.#runs.delete(key);
+            stopWatching();
+            endWork();
+          });
           resolve(true);
         });
 
@@ -136,30 +144,19 @@ export class PawlCoordinator {
     await run?.complete();
   }
 
-  /** Calls `once` with the defaults of a run, as far as the policy allows them. */
+  /** Calls `once` with the default ttl of a run, as far as the policy allows it. */
   async #once(key: string, work: Work<void>, given: OnceOptions): Promise<OnceResult<void>> {
-    const maxHoldMs = given.maxHoldMs ?? DEFAULT_MAX_HOLD_MS;
+    const maxHoldMs = given.maxHoldMs ?? Infinity;
     const ttlMs = given.ttlMs ?? Math.min(DEFAULT_TTL_MS, Math.max(maxHoldMs, MIN_DEFAULT_TTL_MS));
-    const options = { ...given, maxHoldMs, ttlMs };
 
-    while (true) {
-      try {
-        return await this.#client.once(key, work, options);
-      } catch (error) {
-        if (!(error instanceof InvalidError) || error.maxMs === undefined) {
-          throw error;
-        }
-
-        // A refusal names one field, so each of the two defaults may need a retry.
-        const { field, maxMs } = error;
-        if (field === "maxHold" && given.maxHoldMs === undefined && maxMs < options.maxHoldMs) {
-          options.maxHoldMs = maxMs;
-        } else if (field === "ttl" && given.ttlMs === undefined && maxMs < options.ttlMs) {
-          options.ttlMs = maxMs;
-        } else {
-          throw error;
-        }
+    try {
+      return await this.#client.once(key, work, { ...given, ttlMs });
+    } catch (error) {
+      const maxTtlMs = error instanceof InvalidError && error.field === "ttl" && error.maxMs;
+      if (!maxTtlMs || given.ttlMs !== undefined) {
+        throw error;
       }
+      return await this.#client.once(key, work, { ...given, ttlMs: maxTtlMs });
     }
   }
 }

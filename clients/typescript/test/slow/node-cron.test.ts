@@ -1,17 +1,20 @@
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
+import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
 import { createInterface } from "node:readline";
-import { test } from "node:test";
+import { type TestContext, test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
 import { Client } from "@pawl/client";
 import { PawlCoordinator } from "@pawl/client/node-cron";
 import { MemorySidecar } from "@pawl/client/testing";
+import cron from "node-cron";
 import { startSidecar, temporaryDirectory, waitUntil } from "../sidecar.ts";
 
 const REPLICA = fileURLToPath(new URL("cron-replica.ts", import.meta.url));
+const BACKGROUND_TASK = fileURLToPath(new URL("background-task.ts", import.meta.url));
 const DATE = new Date("2027-01-31T03:00:00Z");
 const RUN = `backup:${DATE.toISOString()}`;
 
@@ -99,17 +102,61 @@ test("a process does not start a run again while its lost task still runs", asyn
   await assert.rejects(first.onComplete(RUN), { name: "LostError" });
 });
 
-test("a run is limited to one hour by default", async (t) => {
-  const client = new Client({ sidecar: new MemorySidecar() });
-  const calls = t.mock.method(client, "once").mock;
-  const coordinator = new PawlCoordinator(client);
+test("a run keeps its lease for as long as it takes", async (t) => {
+  const { first, second } = setUp();
+  assert.equal(await first.shouldRun(RUN, 0), true);
 
-  await coordinator.shouldRun(RUN, 0);
-  await coordinator.onComplete(RUN);
-  assert.equal(calls.calls[0]?.arguments[2]?.maxHoldMs, 3_600_000);
+  const nextDay = performance.now() + 86_400_000;
+  t.mock.method(performance, "now", () => nextDay);
+  assert.equal(await second.shouldRun(RUN, 0), false);
+  await first.onComplete(RUN);
 });
 
-test("a run that never completes ends unmarked at the policy's shorter limit", async (t) => {
+/** Schedules a background task for every second. Returns the process ids of its runs so far. */
+function scheduleInBackground(t: TestContext, runCoordinator: PawlCoordinator): () => number[] {
+  const pidFile = join(temporaryDirectory(t), "pids");
+  writeFileSync(pidFile, "");
+  process.env.PID_FILE = pidFile;
+
+  const options = { name: "backup", distributed: true, noOverlap: true, startTimeout: 30_000 };
+  cron.schedule("* * * * * *", BACKGROUND_TASK, { ...options, runCoordinator });
+  return () => readFileSync(pidFile, "utf8").split("\n").filter(Boolean).map(Number);
+}
+
+for (const signal of ["SIGKILL", "SIGTERM"]) {
+  test(`a background task's run ends unmarked when its process gets ${signal}`, async (t) => {
+    const client = new Client({ sidecar: new MemorySidecar() });
+    const calls = t.mock.method(client, "once").mock;
+    const findPids = scheduleInBackground(t, new PawlCoordinator(client));
+
+    const pid = await waitUntil(
+      () => findPids()[0],
+      () => "the task has started",
+    );
+    const occurrence = calls.calls[0]?.arguments[2]?.occurrence;
+    const repeat = (waitMs: number) => client.once("cron/backup", () => {}, { occurrence, waitMs });
+    await assert.rejects(repeat(0), { name: "HeldError" }).finally(() => process.kill(pid, signal));
+
+    assert.equal((await repeat(10_000)).ran, true);
+  });
+}
+
+test("a background task that has given up its wait leaves the queue", async (t) => {
+  const sidecar = new MemorySidecar();
+  const client = new Client({ sidecar });
+  const calls = t.mock.method(client, "once").mock;
+  sidecar.hold("cron/backup");
+  scheduleInBackground(t, new PawlCoordinator(client));
+  const task = [...cron.getTasks().values()].at(-1);
+  assert.ok(task);
+  t.after(() => task.destroy());
+
+  // The task's process waits for only 5 s, whatever its `distributedLease`.
+  await new Promise((resolve) => task.once("execution:skipped", resolve));
+  await assert.rejects(async () => calls.calls[0]?.result, { name: "AbortError" });
+});
+
+test("a run that never completes ends unmarked at the policy's limit", async (t) => {
   const { url } = await startSidecar(t, { lease: { ttl: "1s", maxHold: "1s" } });
   const client = new Client({ url });
   const calls = t.mock.method(client, "once").mock;
