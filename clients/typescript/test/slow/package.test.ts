@@ -205,6 +205,17 @@ test("the package works in an empty project", async (t) => {
       await run(process.execPath, `${name}.js`);
     }
   });
+
+  await t.test("the README's job counts for the next day just before midnight", async () => {
+    const [, code] = /## Jobs and leaders\s+```ts\n(.*?)\nconst shutdown/s.exec(readme) ?? [];
+    const repeat =
+      'await locks.once("report", () => console.log("again"), { occurrence: "2040-01-31" });';
+    writeFileSync(join(project, "midnight.ts"), code + repeat);
+
+    const clock = ["TZ=Asia/Tokyo", "faketime", "-m", "--exclude-monotonic", "2040-01-30 23:59:51"];
+    const output = await run("env", "PAWL_URL=memory:", ...clock, process.execPath, "midnight.ts");
+    assert.equal(output, "reporting\n");
+  });
 });
 
 /** Returns the packages in the versions with which the client is developed. */
