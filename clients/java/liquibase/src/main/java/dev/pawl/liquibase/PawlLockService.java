@@ -208,11 +208,17 @@ public final class PawlLockService implements LockService {
   }
 
   private String key() {
+    // Older versions of Liquibase do not fall back to the default schema themselves.
+    String schema = database.getLiquibaseSchemaName();
+    if (schema == null) {
+      schema = database.getDefaultSchemaName();
+    }
+
     return String.join(
             "/",
             "liquibase",
             requireNonNullElse(database.getLiquibaseCatalogName(), "-"),
-            requireNonNullElse(database.getLiquibaseSchemaName(), "-"),
+            requireNonNullElse(schema, "-"),
             database.getDatabaseChangeLogTableName())
         // Most databases fold the case of names, so two spellings must not get two locks.
         .toLowerCase(Locale.ROOT);
