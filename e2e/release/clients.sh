@@ -111,8 +111,7 @@ rehearse_java() {
     MAVEN_URL=$PACKAGES/maven "$root/scripts/publish" java
 
   write_java_project
-  mvn --batch-mode --quiet "-Dmaven.repo.local=$work/maven" \
-    org.apache.maven.plugins:maven-dependency-plugin:3.8.1:copy-dependencies
+  mvn --batch-mode --quiet "-Dmaven.repo.local=$work/maven" dependency:copy-dependencies
   curl --fail --silent --show-error "$PACKAGES/maven/dev/pawl/pawl-client/$VERSION/$jar.asc" |
     "${gpg[@]}" --verify - "target/dependency/$jar"
 

@@ -13,12 +13,14 @@ import java.util.List;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
 import java.util.concurrent.FutureTask;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import reactor.adapter.JdkFlowAdapter;
 import reactor.core.publisher.Flux;
 import reactor.core.publisher.Mono;
 
 /** The results of {@code withLock} that stand for work which may outlive the lock. */
+@Tag("quick")
 class DeferredWorkTest {
   private final PawlClient pawl = PawlClient.builder().sidecar(new MemorySidecar()).build();
 

@@ -11,9 +11,11 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CountDownLatch;
 import java.util.concurrent.Future;
 import java.util.concurrent.FutureTask;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 
 /** How losses and interrupts meet, which the conformance suite cannot see. */
+@Tag("quick")
 class InterruptionTest {
   private final MemorySidecar sidecar = new MemorySidecar();
   private final PawlClient pawl = PawlClient.builder().sidecar(sidecar).build();

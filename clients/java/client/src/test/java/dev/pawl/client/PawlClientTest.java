@@ -13,9 +13,11 @@ import java.util.List;
 import java.util.concurrent.CountDownLatch;
 import java.util.function.Consumer;
 import java.util.logging.Logger;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 
 /** What the Java client adds to the contract of all clients. */
+@Tag("quick")
 class PawlClientTest {
   private static final LockOptions DEFAULTS = LockOptions.defaults();
 

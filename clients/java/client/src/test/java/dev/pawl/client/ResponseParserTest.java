@@ -10,9 +10,11 @@ import java.net.ProtocolException;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.util.List;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 
 /** Valid and malformed responses, in every split. */
+@Tag("quick")
 class ResponseParserTest {
   private static final Path CASES = Path.of("src/test/resources/responses.json");
 

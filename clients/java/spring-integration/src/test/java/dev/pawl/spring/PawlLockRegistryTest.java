@@ -12,6 +12,7 @@ import java.time.Duration;
 import java.util.ConcurrentModificationException;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.locks.Lock;
+import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
 import org.springframework.dao.CannotAcquireLockException;
 import org.springframework.integration.leader.DefaultCandidate;
@@ -19,6 +20,7 @@ import org.springframework.integration.support.leader.LockRegistryLeaderInitiato
 
 /** The contract of {@link Lock}, and Spring's own use of it. */
 @SuppressWarnings("LockNotBeforeTry") // The unlocks are under test.
+@Tag("quick")
 class PawlLockRegistryTest {
   private final MemorySidecar sidecar = new MemorySidecar();
   private final PawlClient pawl = PawlClient.builder().sidecar(sidecar).build();
