@@ -46,7 +46,7 @@ export class MemorySidecar {
     checkKey(key);
     this.transport.settle();
 
-    const claim = new Claim("-", [key], owner);
+    const claim = new Claim(null, [key], owner);
     const blocker = this.transport.findBlocker(claim);
     if (blocker) {
       throw blocker.toError();

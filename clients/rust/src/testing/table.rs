@@ -9,6 +9,9 @@ use crate::clock::Instant;
 use crate::error::{Error, Holder, Lost};
 use crate::request::{AcquireRequest, ONLY_POLICY};
 
+/// The policy that `-` selects in a request, as under `pawl-sidecar --dev`.
+const DEFAULT_POLICY: &str = "default";
+
 /// Identifies a claim and its stream. A later claim has a larger id.
 pub(super) type ClaimId = u64;
 
@@ -77,7 +80,12 @@ pub(super) enum Admission {
 
 impl LockTable {
     pub(super) fn open_stream(&mut self, request: &AcquireRequest) -> ClaimId {
-        let id = self.insert(request.clone(), Stage::Waiting);
+        let mut request = request.clone();
+        if request.policy == ONLY_POLICY {
+            DEFAULT_POLICY.clone_into(&mut request.policy);
+        }
+
+        let id = self.insert(request, Stage::Waiting);
         self.streams.insert(id, OpenStream::default());
         id
     }
@@ -309,7 +317,7 @@ impl Claim {
         self.keys.iter().any(|own| own == key)
     }
 
-    /// The policy `-` could stand for any policy, so it conflicts with all of them.
+    /// Only a key that the test holds has the policy `-`. It is busy in every policy.
     fn conflicts_with(&self, other: &AcquireRequest, keys: &[String]) -> bool {
         let policies = [self.request.policy.as_str(), other.policy.as_str()];
         (policies[0] == policies[1] || policies.contains(&ONLY_POLICY))
