@@ -13,8 +13,8 @@ import (
 const (
 	defaultURL      = "http://127.0.0.1:4600"
 	defaultRetryFor = 10 * time.Second
-	// anyPolicy stands for the sidecar's only policy.
-	anyPolicy = "-"
+	// onlyPolicy stands for the sidecar's only policy.
+	onlyPolicy = "-"
 	// campaignDelay is how long Lead pauses before it campaigns again.
 	campaignDelay = time.Second
 )
@@ -85,7 +85,7 @@ func NewClient(options ...ClientOption) (*Client, error) {
 	}
 
 	client := &Client{
-		policy:   cmp.Or(s.policy, os.Getenv("PAWL_POLICY"), anyPolicy),
+		policy:   cmp.Or(s.policy, os.Getenv("PAWL_POLICY"), onlyPolicy),
 		retryFor: s.retryFor.value,
 		logger:   s.logger,
 	}

@@ -23,6 +23,9 @@ const (
 	maxKeepWithoutOccurrence = 30 * 24 * time.Hour
 )
 
+// defaultPolicy is the policy of a call that names none, as with `pawl-sidecar --dev`.
+const defaultPolicy = "default"
+
 var sharedMemorySidecar MemorySidecar
 
 // A MemorySidecar is a test double that grants locks within this process. Pass it to
@@ -31,8 +34,9 @@ var sharedMemorySidecar MemorySidecar
 // It supports all operations and options, but enforces no limits of a policy, and only [MaxHold]
 // makes a lease expire. It does not exclude other processes, so it is never safe in production.
 //
-// Its methods apply to a key in every policy. One that would have no effect fails, so that a test
-// cannot pass by accident.
+// Each policy has its own keys and marks, and a call that names none uses the policy "default".
+// The double's methods apply to a key in every policy. One that would have no effect fails, so that
+// a test cannot pass by accident.
 //
 // It grants the lowest free permit. To its methods, each permit is a key: "k", "k~1", and so on.
 type MemorySidecar struct {
@@ -56,7 +60,7 @@ func (m *MemorySidecar) Hold(key string) error {
 	if err := checkKey(key); err != nil {
 		return err
 	}
-	c := m.newClaim(&request{policy: anyPolicy, keys: []string{key}, owner: "another-owner"})
+	c := m.newClaim(&request{keys: []string{key}, owner: "another-owner"})
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -146,6 +150,10 @@ func (m *MemorySidecar) acquire(
 	}
 
 	c := m.newClaim(r)
+	if c.policy == onlyPolicy {
+		c.policy = defaultPolicy
+	}
+
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.claims = append(m.claims, c)

@@ -173,7 +173,8 @@ func (c *claim) end(lastEvent leaseEnd) {
 }
 
 func (c *claim) conflictsWith(other *claim) bool {
-	isSamePolicy := c.policy == other.policy || c.policy == anyPolicy || other.policy == anyPolicy
+	// The claim of Hold has no policy, and applies to all.
+	isSamePolicy := c.policy == other.policy || c.policy == "" || other.policy == ""
 	sharesKey := slices.ContainsFunc(c.keys, func(key string) bool {
 		return slices.Contains(other.keys, key)
 	})
