@@ -32,6 +32,10 @@ record AcquireRequest(String policy, List<String> keys, LockOptions options, boo
     return isLimited ? withOptions(options.withWait(rest)) : this;
   }
 
+  AcquireRequest withPolicy(String other) {
+    return new AcquireRequest(other, keys, options, isOnce);
+  }
+
   AcquireRequest withOptions(LockOptions other) {
     return new AcquireRequest(policy, keys, other, isOnce);
   }

@@ -13,7 +13,10 @@ package dev.pawl.client;
  *
  * <p>It supports all operations and options, but enforces no limits of a policy. Only {@code
  * maxHold} makes a lease expire, so a breakpoint does not. It does not exclude other processes, so
- * it is never safe in production. Its methods apply to a key in every policy.
+ * it is never safe in production.
+ *
+ * <p>Each policy has its own keys and marks, and a call that names none uses the policy {@code
+ * default}. The double's methods apply to a key in every policy.
  *
  * <p>It grants the lowest free permit. To its methods, each permit is a key: {@code k}, {@code
  * k~1}, and so on.
