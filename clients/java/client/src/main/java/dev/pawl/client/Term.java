@@ -56,7 +56,7 @@ final class Term {
     var thread = new Thread(task, "pawl-leader");
     thread.start();
     try {
-      thread.join();
+      Threads.await(result, Durations.MAX);
       return result.join();
     } catch (InterruptedException interrupt) {
       thread.interrupt();
