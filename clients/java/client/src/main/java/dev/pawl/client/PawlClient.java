@@ -31,6 +31,7 @@ import java.util.Optional;
  *   <li>{@link LostException}, if the grant was already lost when it arrived.
  * </ul>
  */
+@SuppressWarnings({"overloads", "FunctionalInterfaceClash"}) // See ValueWork.
 public final class PawlClient implements AutoCloseable {
   private static final System.Logger LOG = System.getLogger(PawlClient.class.getName());
   private static final Duration CAMPAIGN_DELAY = Duration.ofSeconds(1);
@@ -265,6 +266,42 @@ public final class PawlClient implements AutoCloseable {
   }
 
   /**
+   * Does the same as {@link #once(String, String, Work)}, and checks the result of the work.
+   *
+   * @param <T> the result of the work
+   * @param <E> the checked exception of the work
+   * @param key the name of the job
+   * @param occurrence the name of the run, such as a date
+   * @param work the work of the run
+   * @return whether this call ran the work
+   * @throws E if the work fails
+   * @throws InvalidException if the result shows that the work is {@linkplain ValueWork incomplete}
+   * @throws InterruptedException if the thread is interrupted by anything but a loss
+   */
+  public <T, E extends Exception> boolean once(String key, String occurrence, ValueWork<T, E> work)
+      throws E, InterruptedException {
+    return once(key, occurrence, (Work<E>) work);
+  }
+
+  /**
+   * Does the same as {@link #once(String, LockOptions, Work)}, and checks the result of the work.
+   *
+   * @param <T> the result of the work
+   * @param <E> the checked exception of the work
+   * @param key the name of the job
+   * @param options the options of {@code once}
+   * @param work the work of the run
+   * @return whether this call ran the work
+   * @throws E if the work fails
+   * @throws InvalidException if the result shows that the work is {@linkplain ValueWork incomplete}
+   * @throws InterruptedException if the thread is interrupted by anything but a loss
+   */
+  public <T, E extends Exception> boolean once(
+      String key, LockOptions options, ValueWork<T, E> work) throws E, InterruptedException {
+    return once(key, options, (Work<E>) work);
+  }
+
+  /**
    * Starts a run as {@link #once(String, LockOptions, Work)} does, for a framework that calls one
    * method before the work and another one after it.
    *
@@ -322,6 +359,39 @@ public final class PawlClient implements AutoCloseable {
   }
 
   /**
+   * Does the same as {@link #lead(String, Work)}, and checks the result of the work.
+   *
+   * @param <T> the result of the work
+   * @param <E> the checked exception of the work
+   * @param key the name of the role
+   * @param work the work of each term
+   * @throws E if the work fails while it leads
+   * @throws InvalidException if the result shows that the work is {@linkplain ValueWork incomplete}
+   * @throws InterruptedException if the thread is interrupted
+   */
+  public <T, E extends Exception> void lead(String key, ValueWork<T, E> work)
+      throws E, InterruptedException {
+    lead(key, (Work<E>) work);
+  }
+
+  /**
+   * Does the same as {@link #lead(String, LockOptions, Work)}, and checks the result of the work.
+   *
+   * @param <T> the result of the work
+   * @param <E> the checked exception of the work
+   * @param key the name of the role
+   * @param options the options of each term's lease, and {@code permits}
+   * @param work the work of each term
+   * @throws E if the work fails while it leads
+   * @throws InvalidException if the result shows that the work is {@linkplain ValueWork incomplete}
+   * @throws InterruptedException if the thread is interrupted
+   */
+  public <T, E extends Exception> void lead(String key, LockOptions options, ValueWork<T, E> work)
+      throws E, InterruptedException {
+    lead(key, options, (Work<E>) work);
+  }
+
+  /**
    * Asks who holds a key. This is for people, because the state can change before it is read.
    *
    * @param key the key to inspect
@@ -355,7 +425,7 @@ public final class PawlClient implements AutoCloseable {
   private static <T, E extends Exception> T runOrClose(Lease lease, ValueWork<T, E> work)
       throws E, InterruptedException {
     try {
-      T result = work.run(lease.interruptOnLoss());
+      T result = work.call(lease.interruptOnLoss());
       DeferredWork.refuse(result);
       return result;
     } catch (Throwable failure) {

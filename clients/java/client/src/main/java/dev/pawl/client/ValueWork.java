@@ -1,11 +1,7 @@
 package dev.pawl.client;
 
 /**
- * Work that has a result. Its thread is interrupted when its lease is lost.
- *
- * <p><strong>In a transaction, the work must throw after a loss</strong>, because a return commits
- * the part that is done. Spring's {@code @Transactional} also needs {@code rollbackFor =
- * Exception.class}, or it commits after an {@link InterruptedException}.
+ * Work that has a result. The rules of {@link Work} apply to it too.
  *
  * <p><strong>The work must be complete when it returns.</strong> A result that is a {@code
  * Publisher}, such as a {@code Mono}, causes an {@link InvalidException}. So does a {@code Future}
@@ -16,7 +12,9 @@ package dev.pawl.client;
  * @param <E> the checked exception that the work may throw
  */
 @FunctionalInterface
-public interface ValueWork<T, E extends Exception> {
+// As a subtype, it takes precedence for a lambda that fits both, so that its result is not dropped.
+@SuppressWarnings("FunctionalInterfaceMethodChanged")
+public interface ValueWork<T, E extends Exception> extends Work<E> {
   /**
    * Does the work.
    *
@@ -25,5 +23,15 @@ public interface ValueWork<T, E extends Exception> {
    * @throws E if the work fails
    * @throws InterruptedException if the work stops because its thread was interrupted
    */
-  T run(Lease lease) throws E, InterruptedException;
+  T call(Lease lease) throws E, InterruptedException;
+
+  /**
+   * Does the work, and drops its result.
+   *
+   * @throws InvalidException if the result shows that the work is incomplete
+   */
+  @Override
+  default void run(Lease lease) throws E, InterruptedException {
+    DeferredWork.refuse(call(lease));
+  }
 }

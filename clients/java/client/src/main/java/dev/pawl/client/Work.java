@@ -10,10 +10,9 @@ package dev.pawl.client;
  * the part that is done. Spring's {@code @Transactional} also needs {@code rollbackFor =
  * Exception.class}, or it commits after an {@link InterruptedException}.
  *
- * <p><strong>The work must be complete when it returns.</strong> The client sees no result, so it
- * cannot tell that an {@code @Async} method still runs, or that nobody has subscribed to a {@code
- * Mono}. It would release the key, and mark the job as done. Wait inside the work, for example with
- * {@code join()} or {@code block()}.
+ * <p><strong>The work must be complete when it returns.</strong> Wait inside it, for example with
+ * {@code join()} or {@code block()}. The client notices an {@code @Async} method that still runs,
+ * or a {@code Mono} without a subscriber, only if that is the result of a {@link ValueWork}.
  *
  * @param <E> the checked exception that the work may throw
  */

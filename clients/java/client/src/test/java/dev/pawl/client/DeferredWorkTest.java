@@ -19,7 +19,7 @@ import reactor.adapter.JdkFlowAdapter;
 import reactor.core.publisher.Flux;
 import reactor.core.publisher.Mono;
 
-/** The results of {@code withLock} that stand for work which may outlive the lock. */
+/** The results that stand for work which may outlive the lock. */
 @Tag("quick")
 class DeferredWorkTest {
   private final PawlClient pawl = PawlClient.builder().sidecar(new MemorySidecar()).build();
@@ -54,6 +54,33 @@ class DeferredWorkTest {
     assertThatThrownBy(() -> pawl.withLock("k", lease -> failedFuture(error)))
         .isInstanceOf(InvalidException.class)
         .hasRootCause(error);
+  }
+
+  @Test
+  void aJobWhoseFutureHasNotSucceededIsNotMarked() throws Exception {
+    var error = new IOException("declined");
+    LockOptions today = LockOptions.defaults().withOccurrence("today").withWait(Duration.ZERO);
+
+    assertThatThrownBy(() -> pawl.once("k", "today", lease -> failedFuture(error)))
+        .isInstanceOf(InvalidException.class)
+        .hasRootCause(error);
+    assertThatThrownBy(() -> pawl.once("k", today, DeferredWorkTest::startReport))
+        .isInstanceOf(InvalidException.class);
+
+    assertThat(pawl.once("k", today, lease -> completedFuture(42))).isTrue();
+    assertThat(pawl.once("k", today, lease -> {})).isFalse();
+  }
+
+  @Test
+  void aLeaderWhoseFutureHasNotSucceededFails() throws Exception {
+    var error = new IOException("declined");
+
+    assertThatThrownBy(() -> pawl.lead("k", lease -> failedFuture(error)))
+        .isInstanceOf(InvalidException.class)
+        .hasRootCause(error);
+    assertThatThrownBy(() -> pawl.lead("k", LockOptions.defaults(), DeferredWorkTest::startReport))
+        .isInstanceOf(InvalidException.class);
+    pawl.lock("k", Duration.ZERO).close();
   }
 
   @Test
@@ -93,6 +120,10 @@ class DeferredWorkTest {
 
     assertThat(Thread.interrupted()).isTrue();
     assertThat(returned).isSameAs(task);
+  }
+
+  private static CompletableFuture<Void> startReport(Lease lease) {
+    return new CompletableFuture<>();
   }
 
   /** An ordinary object, such as a Redis client. */

@@ -8,6 +8,7 @@ import com.google.gson.JsonParser;
 import dev.pawl.client.Lease;
 import dev.pawl.client.MemorySidecar;
 import dev.pawl.client.PawlClient;
+import dev.pawl.client.Work;
 import java.io.BufferedReader;
 import java.io.IOException;
 import java.io.InputStreamReader;
@@ -104,10 +105,8 @@ public final class Probe {
                   .map(lease -> watch(call, lease))
                   .orElse(result);
       case "once" ->
-          result.addProperty(
-              "ran",
-              client.once(call.key(), Protocol.options(command), lease -> work(call, lease)));
-      case "lead" -> client.lead(call.key(), Protocol.options(command), lease -> work(call, lease));
+          result.addProperty("ran", client.once(call.key(), Protocol.options(command), work(call)));
+      case "lead" -> client.lead(call.key(), Protocol.options(command), work(call));
       case "finish" ->
           target.finish.complete(
               Protocol.field(command, "error").map(JsonElement::getAsString).orElse(null));
@@ -127,6 +126,10 @@ public final class Probe {
       default -> throw new UnsupportedOperationException(command.toString());
     }
     return result;
+  }
+
+  private Work<Protocol.WorkException> work(Call call) {
+    return lease -> work(call, lease);
   }
 
   private void work(Call call, Lease lease) throws Protocol.WorkException {
