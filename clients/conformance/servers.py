@@ -125,11 +125,13 @@ class Redis(Server):
 class Sidecar(Server):
     """A sidecar with the policy `test`. Its address is known before it starts, and never changes.
 
-    `spec` has the fields of each policy's spec. The default backend is `memory`.
+    `spec` has the fields of each policy's spec. The default backend is `memory`. With `dev`, the
+    sidecar runs with `--dev` instead of these policies.
     """
 
-    def __init__(self, policies=(POLICY,), **spec):
+    def __init__(self, policies=(POLICY,), dev=False, **spec):
         super().__init__()
+        self._source = ["--dev"] if dev else ["--policies", "policies"]
         self._ports = [reserve_port(), reserve_port()]
         self.port, self._admin_port = (port.getsockname()[1] for port in self._ports)
         self.url = f"http://127.0.0.1:{self.port}"
@@ -154,7 +156,8 @@ class Sidecar(Server):
     def start(self):
         command = [
             sidecar_program(),
-            *("--policies", "policies", "--socket", self.socket, "--token-file", self.token_file),
+            *self._source,
+            *("--socket", self.socket, "--token-file", self.token_file),
             *("--listen", f"127.0.0.1:{self.port}", "--admin", f"127.0.0.1:{self._admin_port}"),
         ]
         self._spawn(command, lambda: _request(self._admin_port, "GET", "/readyz")[0] == 200)

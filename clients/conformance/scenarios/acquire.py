@@ -126,6 +126,22 @@ def each_call_may_name_its_policy(scene):
     probe.lock("k", policy="two", waitMs=0)
 
 
+@scenario(double=True)
+def the_default_policy_of_dev_is_named_default(scene):
+    probe = scene.probe(None if scene.uses_double else scene.sidecar(dev=True))
+
+    probe.lock("k")
+    probe.start("lock", "k", policy="default", waitMs=0).error("Held")
+    probe.lock("k", policy="other", waitMs=0)
+
+    run = probe.work("once", "job", occurrence="first")
+    run.then("finish")
+    run.result()
+    repeated = probe.start("once", "job", occurrence="first", policy="default")
+    require_equal(repeated.result(), {"ran": False}, "the result in the same policy")
+    probe.work("once", "job", occurrence="first", policy="other").then("finish")
+
+
 @scenario(double=True, seconds=3)
 def min_hold_outlasts_the_release(scene):
     probe = scene.probe()

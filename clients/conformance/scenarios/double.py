@@ -36,6 +36,20 @@ def lose_ends_only_the_leases_of_its_key(scene):
 
 
 @scenario(double=True, sidecar=False)
+def the_controls_apply_to_every_policy(scene):
+    probe = scene.probe()
+
+    probe.call("hold", key="k")
+    probe.start("lock", "k", policy="named", waitMs=0).error("Held")
+    probe.call("free", key="k")
+
+    lease = probe.lock("k", policy="named")
+    probe.send("hold", key="k").error("Held")
+    probe.call("lose", key="k")
+    lease.event("lost")
+
+
+@scenario(double=True, sidecar=False)
 def fail_refuses_acquires_at_once_until_recover(scene):
     probe = scene.probe()
     lease = probe.lock("k")
