@@ -1,7 +1,8 @@
 //! Parses policy files. A file contains a single YAML or JSON document without duplicate keys.
 
+use serde::Serialize;
 use serde_json::{Map, Value};
-use serde_saphyr::budget::BudgetBreach;
+use serde_saphyr::{ExternalMessageSource, budget::BudgetBreach, granit_parser::ErrorKind};
 
 use crate::LockPolicy;
 use crate::{Violation, structure, validate::validate};
@@ -66,11 +67,26 @@ impl From<serde_saphyr::Error> for PolicyParseError {
                 breach: BudgetBreach::Depth { .. },
                 ..
             } => Self::TooDeep,
+            Error::ExternalMessage { source, .. } if is_recursion_limit(&source) => Self::TooDeep,
             // Without aliases, a document within the size limit reaches no other limit.
             Error::Budget { .. } => Self::TooManyAliases,
+            // The library's message would quote the value.
+            Error::NonFiniteFloat { location, .. } => Self::Syntax(format!(
+                "the number at line {}, column {} is not finite; put it in quotes if it is text",
+                location.line(),
+                location.column()
+            )),
             error => Self::Syntax(error.render_with_formatter(&serde_saphyr::UserMessageFormatter)),
         }
     }
+}
+
+/// Returns whether the parser met too many open brackets while it was looking ahead.
+fn is_recursion_limit(source: &ExternalMessageSource) -> bool {
+    let ExternalMessageSource::Parser(error) = source else {
+        return false;
+    };
+    matches!(error.kind(), ErrorKind::RecursionLimitExceeded)
 }
 
 fn join_violations(violations: &[Violation]) -> String {
@@ -113,6 +129,15 @@ pub fn set_field(document: &mut Value, path: &str, text: &str) {
 
     let parsed = structure::is_non_string_field(path).then(|| parse_document(text).ok());
     *field = parsed.flatten().unwrap_or_else(|| text.into());
+}
+
+/// Serializes a Kubernetes object as YAML, without folding long lines.
+///
+/// # Panics
+/// If `object` has no representation as JSON.
+pub fn to_yaml(object: &impl Serialize) -> String {
+    let options = serde_saphyr::ser_options! { prefer_block_scalars: false };
+    serde_saphyr::to_string_with_options(object, options).expect("JSON is also YAML")
 }
 
 /// Parses YAML, of which JSON is a subset, without validating it as a policy.

@@ -120,10 +120,11 @@ fn oversized_and_deeply_nested_documents_are_rejected() {
     let balanced = format!("{YAML}# {}\n", "[{}]".repeat(1_000));
     parse(&balanced).unwrap();
 
-    assert!(matches!(
-        parse_error(&"{\"a\":".repeat(10_000)),
-        PolicyParseError::Syntax(_)
-    ));
+    // The brackets in quotes close nothing.
+    for level in ["{\"a\":", "[\"]\",", "- "] {
+        let error = parse_error(&level.repeat(13_000));
+        assert!(matches!(error, PolicyParseError::TooDeep), "{error}");
+    }
 }
 
 /// Each level refers to the previous one nine times, so these few lines would expand to a gigabyte
@@ -136,7 +137,58 @@ fn yaml_alias_bomb_is_rejected() {
         text.extend([format!("a{level}: &a{level} [{alias}]\n")]);
     }
 
-    assert!(matches!(parse_error(&text), PolicyParseError::Syntax(_)));
+    let error = parse_error(&text);
+    assert!(matches!(error, PolicyParseError::TooManyAliases), "{error}");
+}
+
+/// These 17.5 kB have few nodes, but would expand to a gigabyte too.
+#[test]
+fn aliases_of_a_long_string_are_rejected() {
+    let long = "x".repeat(16_000);
+    let [strings, lists] = ["*a,", "*b,"].map(|alias| alias.repeat(250));
+
+    for text in [
+        format!("a: &a {long}\nb: &b [{strings}]\nc: [{lists}]\n"),
+        format!("a: &a {long}\nb: [{}]\n", "*a,".repeat(50)),
+    ] {
+        let error = parse_document(&text).map(drop).unwrap_err();
+        assert!(matches!(error, PolicyParseError::TooManyAliases), "{error}");
+    }
+}
+
+#[test]
+fn ordinary_aliases_comments_and_unquoted_names_are_accepted() {
+    let comments = "  # a comment\n".repeat(1_000);
+    let text = format!("a: &ttl 10s\nb: *ttl\nc:\n{comments}  - [no, on, 007, 1_000, 1:30]\n");
+
+    assert_eq!(
+        parse_document(&text).unwrap(),
+        serde_json::json!({"a": "10s", "b": "10s", "c": [["no", "on", "007", "1_000", "1:30"]]})
+    );
+
+    // Python escapes a character beyond U+FFFF like this.
+    assert_eq!(
+        parse_document(r#"{"a": "\ud83d\udd12"}"#).unwrap()["a"],
+        "🔒"
+    );
+}
+
+#[test]
+fn syntax_errors_give_the_position_and_do_not_quote_values() {
+    for value in [
+        "'hunter2",
+        "[hunter2",
+        "hunter2: x",
+        "!!int hunter2",
+        "12e4567",
+    ] {
+        let message = parse_error(&format!("a: 1\nurl: {value}")).to_string();
+        assert!(message.contains("line 2"), "{message}");
+        assert!(
+            !message.contains("hunter2") && !message.contains("4567"),
+            "{message}"
+        );
+    }
 }
 
 #[test]
@@ -183,6 +235,7 @@ fn errors_have_a_category_and_list_every_violation() {
     );
 
     assert_eq!(PolicyParseError::TooLong.category(), "too_long");
+    assert_eq!(PolicyParseError::TooManyAliases.category(), "too_long");
     assert_eq!(PolicyParseError::TooDeep.category(), "too_deep");
     assert_eq!(PolicyParseError::Empty.category(), "empty");
     assert_eq!(PolicyParseError::MultipleDocuments.category(), "several");

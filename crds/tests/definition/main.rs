@@ -51,7 +51,7 @@ fn root_schema(definition: &Value) -> &Value {
 
 #[test]
 fn golden_the_definition_matches_the_types() {
-    let yaml = serde_saphyr::to_string(&generate_crd()).unwrap();
+    let yaml = pawl_crds::to_yaml(&generate_crd());
     assert_golden(
         "lockpolicies.pawl.dev.yaml",
         &format!(

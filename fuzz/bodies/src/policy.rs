@@ -1,7 +1,7 @@
 //! Fuzzes a LockPolicy, both as a file that a sidecar reads and as an object that the operator
 //! watches.
 
-use pawl_crds::{LockPolicy, MAX_DOCUMENT_BYTES, parse};
+use pawl_crds::{LockPolicy, MAX_DOCUMENT_BYTES, parse, to_yaml};
 use pawl_operator::policy::{ObservedPolicy, render, validate::validate};
 use pawl_sidecar::{engine::PolicyOrigin, policy::settings};
 use serde_json::Value;
@@ -38,7 +38,7 @@ fn check_valid_policy(policy: &LockPolicy) {
     );
     assert!(settings.ttl <= settings.max_ttl && settings.wait <= settings.max_wait);
 
-    let serialized = serde_json::to_string(policy).unwrap();
+    let serialized = to_yaml(policy);
     // With its defaults written out, the policy may exceed the size limit.
     if serialized.len() <= MAX_DOCUMENT_BYTES {
         let reparsed = parse(&serialized).expect("a serialized policy can be parsed");

@@ -3,17 +3,17 @@ kind: Pod
 metadata:
   annotations:
     config.linkerd.io/skip-inbound-ports: 4567,4568,5601
-    pawl.dev/admin-port: '5601'
-    pawl.dev/cli: 'true'
+    pawl.dev/admin-port: "5601"
+    pawl.dev/cli: "true"
     pawl.dev/image: registry.example.org:5000/pawl/sidecar:2.0.0
-    pawl.dev/injected: 1.2.3
+    pawl.dev/injected: "1.2.3"
     pawl.dev/policies: payments, leases,tree
-    pawl.dev/port: '5600'
-    pawl.dev/socket: 'true'
-    traffic.sidecar.istio.io/excludeInboundPorts: '5601'
+    pawl.dev/port: "5600"
+    pawl.dev/socket: "true"
+    traffic.sidecar.istio.io/excludeInboundPorts: "5601"
   generateName: app-
   labels:
-    pawl.dev/inject: 'true'
+    pawl.dev/inject: "true"
 spec:
   aFieldOfTomorrow:
     is:
@@ -75,11 +75,11 @@ spec:
     - name: PAWL_SECRETS
       value: /etc/pawl/secrets
     - name: PAWL_UNTRUSTED_POLICIES
-      value: 'true'
+      value: "true"
     - name: PAWL_LISTEN
       value: 127.0.0.1:5600
     - name: PAWL_ADMIN
-      value: '[::]:5601'
+      value: "[::]:5601"
     - name: POD_NAME
       valueFrom:
         fieldRef:
@@ -96,7 +96,7 @@ spec:
     - name: PAWL_COPY_CLI
       value: /var/run/pawl/cli/pawl
     - name: PAWL_SHARED_FILES
-      value: 'true'
+      value: "true"
     image: registry.example.org:5000/pawl/sidecar:2.0.0
     imagePullPolicy: IfNotPresent
     name: pawl-sidecar

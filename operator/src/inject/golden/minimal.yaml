@@ -3,12 +3,12 @@ kind: Pod
 metadata:
   annotations:
     config.linkerd.io/skip-inbound-ports: 4567,4568,4601
-    pawl.dev/injected: 1.2.3
+    pawl.dev/injected: "1.2.3"
     pawl.dev/policies: jobs
-    traffic.sidecar.istio.io/excludeInboundPorts: '4601'
+    traffic.sidecar.istio.io/excludeInboundPorts: "4601"
   generateName: app-
   labels:
-    pawl.dev/inject: 'true'
+    pawl.dev/inject: "true"
 spec:
   containers:
   - env:
@@ -23,11 +23,11 @@ spec:
     - name: PAWL_SECRETS
       value: /etc/pawl/secrets
     - name: PAWL_UNTRUSTED_POLICIES
-      value: 'true'
+      value: "true"
     - name: PAWL_LISTEN
       value: 127.0.0.1:4600
     - name: PAWL_ADMIN
-      value: '[::]:4601'
+      value: "[::]:4601"
     - name: POD_NAME
       valueFrom:
         fieldRef:

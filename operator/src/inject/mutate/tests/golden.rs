@@ -13,7 +13,7 @@ fn assert_matches_golden_file(name: &str, pod: &Value) {
     assert_eq!(mutation.warnings, Vec::<String>::new());
     json_patch::patch(&mut after, &mutation.patch).unwrap();
 
-    let actual = serde_saphyr::to_string(&after).unwrap();
+    let actual = pawl_crds::to_yaml(&after);
     let path = PathBuf::from(env!("CARGO_MANIFEST_DIR"))
         .join("src/inject/golden")
         .join(name);
