@@ -1,14 +1,24 @@
 //! Opens a connection to a member, after verifying that it is a supported version of etcd.
 
-use std::{sync::Arc, time::Duration};
+use std::{future::pending, sync::Arc, time::Duration};
 
-use hyper::client::conn::http2::{self, SendRequest};
+use bytes::Bytes;
+use futures::FutureExt as _;
+use http::{Request, Response, header};
+use http_body_util::Empty;
+use hyper::client::conn::{
+    http1,
+    http2::{self, SendRequest},
+};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
-use pawl_kit::tls::{find_tls_reason, tls_explanation};
+use pawl_kit::{
+    body::{ReadBodyError, read_body},
+    tls::{find_tls_reason, tls_explanation},
+};
 use pawl_lock::{BackendError, backend::ErrorCategory};
 use rustls::pki_types::ServerName;
 use tokio::{
-    io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _},
+    io::{AsyncRead, AsyncWrite},
     task::JoinSet,
     time::timeout,
 };
@@ -27,8 +37,8 @@ const DEFAULT_PORT: u16 = 2379;
 /// that pings more often than every 5 s.
 const KEEP_ALIVE_INTERVAL: Duration = Duration::from_secs(6);
 const MIN_KEEP_ALIVE_TIMEOUT: Duration = Duration::from_secs(3);
-/// The maximum size of the response to `GET /version`, in bytes.
-const MAX_VERSION_RESPONSE_BYTES: u64 = 16 * 1024;
+/// The maximum size of the body of the response to `GET /version`, in bytes.
+const MAX_VERSION_RESPONSE_BYTES: usize = 16 * 1024;
 
 /// The parsed client URL of one member.
 #[derive(Clone, Debug)]
@@ -136,59 +146,66 @@ impl EtcdEndpoint {
         tls: Option<&Arc<rustls::ClientConfig>>,
         server_clock: &ServerClock,
     ) -> Result<(), BackendError> {
-        let mut stream = self.open_stream(tls, b"http/1.1").await?;
-        let request = format!(
-            "GET /version HTTP/1.1\r\nHost: {}\r\nConnection: close\r\n\r\n",
-            self.address()
-        );
+        let stream = TokioIo::new(self.open_stream(tls, b"http/1.1").await?);
+        let request = Request::get("/version")
+            .header(header::HOST, self.address())
+            .header(header::CONNECTION, "close")
+            .body(Empty::<Bytes>::new())
+            .map_err(|error| self.unreachable_error(&error))?;
+        let handshake = http1::handshake(stream).await;
+        let (mut sender, connection) = handshake.map_err(|error| self.http_error(&error, tls))?;
 
         let sent_at = server_clock.start_request();
-        let sent = stream.write_all(request.as_bytes()).await;
-        sent.map_err(|error| self.unreachable_error(&error))?;
+        let exchange = async move {
+            let response = sender.send_request(request).await;
+            let (head, body) = response
+                .map_err(|error| self.http_error(&error, tls))?
+                .into_parts();
+            if head.status.is_server_error() {
+                // A proxy responds like this while its upstream is down.
+                let message = format!("etcd at {} is temporarily unavailable", self.address());
+                return Err(connect_error(ErrorCategory::Unavailable, message));
+            }
 
-        let mut response = Vec::new();
-        // A server may close the connection without shutting down TLS properly, so a read error
-        // matters only if nothing was received.
-        let read = stream
-            .take(MAX_VERSION_RESPONSE_BYTES)
-            .read_to_end(&mut response)
-            .await;
-        if let Err(error) = read
-            && response.is_empty()
-        {
-            // With TLS 1.3, the server rejects a client certificate only after the handshake.
-            return Err(match find_tls_reason(&error) {
-                // Go's TLS server sends the same alert if the client has no certificate at all.
-                Some("client_certificate_refused") if !has_client_certificate(tls) => {
-                    self.tls_error("client_certificate_required")
-                }
-                Some(reason) => self.tls_error(reason),
-                None => self.unreachable_error(&error),
-            });
-        }
+            match read_body(body, MAX_VERSION_RESPONSE_BYTES).await {
+                Ok(body) => Ok(Response::from_parts(head, body)),
+                Err(ReadBodyError::TooLarge(_)) => Err(self.not_etcd_error()),
+                Err(error) => Err(self.unreachable_error(&error)),
+            }
+        };
+        // The connection passes its errors on to the exchange.
+        let driver = connection.then(|_| pending::<!>());
+        let response = tokio::select! {
+            response = exchange => response?,
+            never = driver => never,
+        };
 
-        let time =
-            parse_version_response(&response).ok_or_else(|| self.not_etcd_error(&response))?;
+        let time = parse_version_response(&response).ok_or_else(|| self.not_etcd_error())?;
         server_clock.observe(sent_at, time);
         Ok(())
     }
 
+    /// Builds the error for a request that got no HTTP response.
+    fn http_error(
+        &self,
+        error: &hyper::Error,
+        tls: Option<&Arc<rustls::ClientConfig>>,
+    ) -> BackendError {
+        // With TLS 1.3, the server rejects a client certificate only after the handshake.
+        match find_tls_reason(error) {
+            // Go's TLS server sends the same alert if the client has no certificate at all.
+            Some("client_certificate_refused") if !has_client_certificate(tls) => {
+                self.tls_error("client_certificate_required")
+            }
+            Some(reason) => self.tls_error(reason),
+            None if error.is_parse() => self.not_etcd_error(),
+            // A proxy whose upstream is down closes the connection too.
+            None => self.closed_error("expects TLS (use https://), or is not etcd"),
+        }
+    }
+
     /// Builds the error for a response that does not come from a supported etcd.
-    ///
-    /// A proxy whose upstream is down closes the connection or responds with a 5xx status. Those
-    /// two cases are reported as temporary, and any other as a configuration error.
-    fn not_etcd_error(&self, response: &[u8]) -> BackendError {
-        if response.is_empty() {
-            return self.closed_error("expects TLS (use https://), or is not etcd");
-        }
-
-        let is_5xx =
-            response.starts_with(b"HTTP/1.") && response.get("HTTP/1.x ".len()) == Some(&b'5');
-        if is_5xx {
-            let message = format!("etcd at {} is temporarily unavailable", self.address());
-            return connect_error(ErrorCategory::Unavailable, message);
-        }
-
+    fn not_etcd_error(&self) -> BackendError {
         let message = format!(
             "unexpected response to GET /version from {}: expected the client URL of etcd 3.4 or newer",
             self.url
@@ -261,19 +278,13 @@ fn has_client_certificate(tls: Option<&Arc<rustls::ClientConfig>>) -> bool {
 
 /// Returns the `Date` of a response to `GET /version`, or `None` if the response does not come from
 /// a supported etcd.
-fn parse_version_response(bytes: &[u8]) -> Option<ServerTime> {
+fn parse_version_response(response: &Response<Bytes>) -> Option<ServerTime> {
     #[derive(serde::Deserialize)]
     struct VersionResponse {
         etcdserver: String,
     }
 
-    let mut headers = [httparse::EMPTY_HEADER; 32];
-    let mut response = httparse::Response::new(&mut headers);
-    let httparse::Status::Complete(length) = response.parse(bytes).ok()? else {
-        return None;
-    };
-
-    let versions: VersionResponse = serde_json::from_slice(bytes.get(length..)?).ok()?;
+    let versions: VersionResponse = serde_json::from_slice(response.body()).ok()?;
     let mut parts = versions.etcdserver.split('.').map(str::parse::<u32>);
     if let (Some(Ok(major)), Some(Ok(minor))) = (parts.next(), parts.next())
         && (major, minor) < (3, 4)
@@ -281,38 +292,60 @@ fn parse_version_response(bytes: &[u8]) -> Option<ServerTime> {
         return None;
     }
 
-    let date = response
-        .headers
-        .iter()
-        .find(|header| header.name.eq_ignore_ascii_case("date"))?;
-    ServerTime::from_http_date(date.value)
+    ServerTime::from_http_date(response.headers().get(header::DATE)?.as_bytes())
 }
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+
     use super::*;
 
     #[test]
     fn version_response_needs_a_supported_version_and_a_date() {
-        let response = b"HTTP/1.1 200 OK\r\nDate: Fri, 18 Dec 2026 12:00:01 GMT\r\n\r\n\
-            {\"etcdserver\":\"3.4.23\",\"etcdcluster\":\"3.4.0\"}";
-        let date = ServerTime::from_http_date(b"Fri, 18 Dec 2026 12:00:01 GMT").unwrap();
-        assert_eq!(parse_version_response(response), Some(date));
+        const DATE: &str = "Fri, 18 Dec 2026 12:00:01 GMT";
+        let parse = |date, body| {
+            let response = Response::builder().header(header::DATE, date);
+            parse_version_response(&response.body(Bytes::from(body)).unwrap())
+        };
+
+        let supported = r#"{"etcdserver":"3.4.23","etcdcluster":"3.4.0"}"#;
+        let date = ServerTime::from_http_date(DATE.as_bytes()).unwrap();
+        assert_eq!(parse(DATE, supported), Some(date));
+        assert_eq!(
+            parse_version_response(&Response::new(supported.into())),
+            None
+        );
 
         for invalid in [
-            "HTTP/1.1 200 OK\r\nDate: Fri, 18 Dec 2026 12:00:01 GMT\r\n\r\nhello",
-            "HTTP/1.1 200 OK\r\n\r\n{\"etcdserver\":\"3.4.23\"}",
-            "HTTP/1.1 200 OK\r\nDate: Fri, 18 Dec 2026 12:00:01 GMT\r\n\r\n{\"etcdserver\":\"2.3.8\"}",
-            "HTTP/1.1 200 OK\r\nDate: Fri, 18 Dec 2026 12:00:01 GMT\r\n\r\n{\"etcdserver\":\"3.3.27\"}",
-            "+PONG\r\n",
+            "hello",
+            r#"{"etcdserver":"2.3.8"}"#,
+            r#"{"etcdserver":"3.3.27"}"#,
             "",
         ] {
-            assert_eq!(
-                parse_version_response(invalid.as_bytes()),
-                None,
-                "{invalid}"
-            );
+            assert_eq!(parse(DATE, invalid), None, "{invalid}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_chunked_version_is_read_without_waiting_for_the_connection_to_close() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let proxy = async {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let _ = stream.read(&mut [0; 1024]).await;
+            let response = "HTTP/1.1 200 OK\r\nDate: Fri, 18 Dec 2026 12:00:01 GMT\r\n\
+                Transfer-Encoding: chunked\r\n\r\n\
+                e\r\n{\"etcdserver\":\r\n8\r\n\"3.6.4\"}\r\n0\r\n\r\n";
+            stream.write_all(response.as_bytes()).await.unwrap();
+            stream
+        };
+
+        let endpoint = EtcdEndpoint::parse(&url, 1).unwrap();
+        let server_clock = ServerClock::new(pawl_kit::clock::Clock::system());
+        let check = endpoint.check_version(None, &server_clock);
+        let (result, _open) = tokio::join!(timeout(Duration::from_secs(20), check), proxy);
+        result.unwrap().unwrap();
     }
 
     /// The category matters to callers: they wait out a temporary error, but fail at once on a
