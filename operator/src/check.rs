@@ -24,7 +24,7 @@ use pawl_crds::{
     ApiDuration,
     names::{annotations, labels},
 };
-use pawl_kit::cli;
+use pawl_kit::{cli, secrets::describe_kube_error};
 use serde_json::json;
 
 /// The webhook's name in its configuration. The API server quotes it when the webhook denies a
@@ -75,8 +75,8 @@ pub async fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
 #[derive(Debug, thiserror::Error)]
 pub enum CheckError {
     /// The Kubernetes client could not be created.
-    #[error("failed to create a Kubernetes client: {0}")]
-    Client(#[source] kube::Error),
+    #[error("failed to create a Kubernetes client: {}", describe_kube_error(.0))]
+    Client(kube::Error),
     /// The webhook did not respond before the timeout.
     #[error("the webhook did not respond within {timeout:?}: {last_error}")]
     Timeout {
@@ -105,7 +105,7 @@ pub async fn check(client: Client, namespace: &str, timeout: Duration) -> Result
                 Ok(_) => format!("the webhook was not called for a pod in namespace {namespace}"),
                 Err(kube::Error::Api(status)) if is_webhook_denial(&status.message) => return,
                 Err(kube::Error::Api(status)) => status.message,
-                Err(error) => error.to_string(),
+                Err(error) => describe_kube_error(&error),
             };
             tokio::time::sleep(RETRY_INTERVAL).await;
         }

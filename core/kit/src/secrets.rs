@@ -15,6 +15,10 @@ use std::sync::OnceLock;
 
 use zeroize::Zeroizing;
 
+mod kubeconfig;
+
+pub use kubeconfig::{confidential_kube_error, describe_kube_error};
+
 /// The maximum size of a secret file, in bytes.
 pub const MAX_SECRET_BYTES: usize = 64 * 1024;
 

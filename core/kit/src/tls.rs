@@ -16,7 +16,7 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::pem::{self, PemObject};
 use rustls::pki_types::{CertificateDer, InvalidDnsNameError, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
-use rustls_native_certs::CertificateResult;
+use rustls_native_certs::{CertificateResult, ErrorKind};
 
 use crate::secrets::{Fingerprint, Secret, SecretBundle, SecretError, SecretFile};
 
@@ -77,12 +77,12 @@ pub enum TlsError {
     #[error(transparent)]
     Secret(#[from] SecretError),
     /// A file has PEM markers, but the content between them is invalid.
-    #[error("{} is not valid PEM: {source}", .path.display())]
+    #[error("{} is not valid PEM: {problem}", .path.display())]
     Pem {
         /// The file's path.
         path: PathBuf,
-        /// The parser's error.
-        source: pem::Error,
+        /// What is wrong with it.
+        problem: &'static str,
     },
     /// A file contains no certificate.
     #[error("{} contains no certificate (expected PEM, `-----BEGIN CERTIFICATE-----`)", .path.display())]
@@ -151,6 +151,18 @@ impl TlsError {
             Self::ServerName { .. } => "server_name",
             Self::Setup(_) => "tls_setup",
         }
+    }
+}
+
+/// Says what is wrong with a PEM file. The parser's own message would quote the file.
+const fn pem_problem(error: &pem::Error) -> &'static str {
+    match error {
+        pem::Error::MissingSectionEnd { .. } | pem::Error::IllegalSectionStart { .. } => {
+            "BEGIN and END must each have a line of their own; check that the file is complete \
+             and has kept its line breaks"
+        }
+        pem::Error::Base64Decode(_) => "the text between BEGIN and END is not base64",
+        _ => "a section is too large",
     }
 }
 
@@ -338,10 +350,13 @@ fn root_store_from(found: CertificateResult, is_explicit: bool) -> Result<RootCe
     }
 
     if roots.is_empty() {
-        let cause = found
-            .errors
-            .first()
-            .map_or_else(|| "none found".to_owned(), ToString::to_string);
+        let cause = match found.errors.first() {
+            None => "none found".to_owned(),
+            Some(error) => match &error.kind {
+                ErrorKind::Pem(error) => pem_problem(error).to_owned(),
+                _ => error.to_string(),
+            },
+        };
         return Err(TlsError::NoSystemAuthorities { cause });
     }
     Ok(roots)
@@ -387,7 +402,10 @@ impl PemFile {
         let path = self.path.clone();
         let found = CertificateDer::pem_slice_iter(self.text.expose().as_bytes());
         match found.collect::<Result<Vec<_>, _>>() {
-            Err(source) => Err(TlsError::Pem { path, source }),
+            Err(error) => Err(TlsError::Pem {
+                path,
+                problem: pem_problem(&error),
+            }),
             Ok(certificates) if certificates.is_empty() => Err(TlsError::NoCertificate { path }),
             Ok(certificates) => Ok(certificates),
         }
@@ -397,7 +415,10 @@ impl PemFile {
         let path = self.path.clone();
         PrivateKeyDer::from_pem_slice(self.text.expose().as_bytes()).map_err(|error| match error {
             pem::Error::NoItemsFound => TlsError::NoKey { path },
-            source => TlsError::Pem { path, source },
+            error => TlsError::Pem {
+                path,
+                problem: pem_problem(&error),
+            },
         })
     }
 }

@@ -2,6 +2,11 @@
 
 use std::{fs, net::TcpListener, process::Command};
 
+use pawl_fixtures::{
+    secrets::{SECRET, assert_not_quoted, malformed_kubeconfigs, malformed_pem_files},
+    sidecar::{TestSidecar, raw::RawConnection},
+};
+
 /// Runs `--check --check-backends` on the policy `p` with this `backend`, and returns the report.
 /// `files` are the policy's secret files. `ADDRESS` in the backend stands for a port that accepts
 /// connections.
@@ -72,4 +77,138 @@ fn an_unusable_authority_is_named_and_has_its_path_only_outside_a_pod() {
         let report = check(backend, &[("ca.crt", "text")], is_in_pod);
         assert!(report.contains(expected), "{report}");
     }
+}
+
+/// Starts a sidecar that cannot use its backend. Returns everything that it then says: the response
+/// to an acquire, the unauthenticated pages, and its debug log.
+fn everything_said(backend: &str, variables: &[(&str, &str)]) -> String {
+    let mut sidecar = TestSidecar::start_without_files(|command| {
+        command.args(["--backend", backend, "--log-level", "debug"]);
+        command.envs(variables.iter().copied());
+    });
+
+    let refusal = sidecar.call("POST", "/v1/locks/default/a", "");
+    assert_eq!(refusal.status, 503, "{refusal:?}");
+    sidecar.eventually("the status has the error", |sidecar| {
+        let status = RawConnection::connect(sidecar.admin).call("GET", "/status", "");
+        status.body.contains("\"message\"")
+    });
+
+    let mut said = vec![refusal.body];
+    for path in ["/status", "/readyz"] {
+        let page = RawConnection::connect(sidecar.admin).call("GET", path, "");
+        said.push(page.body);
+    }
+    said.extend(sidecar.kill_and_read_log());
+    said.join("\n")
+}
+
+#[test]
+fn a_malformed_pem_file_is_named_and_not_quoted() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let path = file.path().display();
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    let pair = "redis: {url: 'rediss://ADDRESS', tls: {clientCertSecretRef: {name: pair}}}";
+    let certificate = "-----BEGIN CERTIFICATE-----\nAAAA\n-----END CERTIFICATE-----\n";
+
+    for pem in malformed_pem_files() {
+        let report = check(pair, &[("tls.crt", certificate), ("tls.key", &pem)], true);
+        assert!(report.contains("tls.key in Secret pair"), "{report}");
+        assert_not_quoted(SECRET, &report);
+
+        // One file can have both the certificate and its key.
+        fs::write(&file, format!("{certificate}{pem}")).unwrap();
+        for backend in [
+            format!("rediss://{address}?ssl_certfile={path}&ssl_keyfile={path}"),
+            format!("postgres://app@{address}/app?sslmode=verify-full&sslrootcert={path}"),
+        ] {
+            let said = everything_said(&backend, &[]);
+            assert!(said.contains("is not valid PEM"), "{said}");
+            assert_not_quoted(SECRET, &said);
+        }
+
+        fs::write(&file, pem).unwrap();
+        let system = [("SSL_CERT_FILE", file.path().to_str().unwrap())];
+        let said = everything_said(&format!("rediss://{address}"), &system);
+        assert!(said.contains("BEGIN and END"), "{said}");
+        assert_not_quoted(SECRET, &said);
+    }
+}
+
+#[test]
+fn a_malformed_key_of_a_bucket_is_not_quoted() {
+    let one_line = &malformed_pem_files()[0];
+    let google = |key: &str| serde_json::json!({"private_key": key, "private_key_id": "1", "client_email": "a@b"});
+
+    for (url, password) in [
+        ("gs://locks", google(one_line).to_string()),
+        ("gs://locks", format!("\"{SECRET}\"")),
+        ("az://locks", format!("{SECRET}*")),
+        ("s3://locks", format!("{SECRET}\n{SECRET}")),
+    ] {
+        let login = "credentialsSecretRef: {name: cloud}";
+        let backend = format!("bucket: {{url: '{url}', endpoint: 'http://127.0.0.1:1', {login}}}");
+        let report = check(
+            &backend,
+            &[("username", "a"), ("password", &password)],
+            true,
+        );
+        assert!(report.contains("bucket"), "{report}");
+        assert_not_quoted(SECRET, &report);
+    }
+}
+
+#[test]
+fn an_unusable_kubeconfig_is_not_quoted() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let variables = [
+        ("KUBECONFIG", file.path().to_str().unwrap()),
+        ("PAWL_NAMESPACE", "shop"),
+    ];
+
+    for (kubeconfig, cause) in malformed_kubeconfigs() {
+        fs::write(&file, kubeconfig).unwrap();
+        let said = everything_said("kubernetes", &variables);
+        assert!(said.contains(cause), "{said}");
+        assert_not_quoted(SECRET, &said);
+    }
+}
+
+#[test]
+fn a_malformed_setting_is_not_quoted() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    fs::write(&file, format!("{SECRET} {SECRET}")).unwrap();
+    let url = format!("http://user:{SECRET}@127.0.0.1:1 /");
+    let exported = |name: &'static str| ([name, url.as_str()], "traces will not be exported");
+
+    for ([name, value], expected) in [
+        exported("OTEL_EXPORTER_OTLP_ENDPOINT"),
+        exported("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT"),
+        (["PAWL_TOKEN_FILE", file.path().to_str().unwrap()], "token"),
+        (["PAWL_BACKEND", &url], "unrecognized backend URL"),
+    ] {
+        // This port is taken, so the sidecar ends by itself.
+        let taken = TcpListener::bind("127.0.0.1:0").unwrap();
+        let mut command = pawl_fixtures::sidecar::sidecar_command();
+        command.env("PAWL_BACKEND", "memory");
+        command.args(["--admin", "127.0.0.1:0", "--listen"]);
+        command.arg(taken.local_addr().unwrap().to_string());
+
+        let output = command.env(name, value).output().unwrap();
+        let said = String::from_utf8([output.stdout, output.stderr].concat()).unwrap();
+        assert!(said.contains(expected), "{name}: {said}");
+        assert_not_quoted(SECRET, &said);
+    }
+}
+
+#[test]
+fn a_malformed_proxy_is_not_quoted() {
+    let proxy = format!("http://user:{SECRET}@127.0.0.1:1 /");
+    let bucket = "s3://id:key@locks?endpoint=https://127.0.0.1:1";
+
+    let said = everything_said(bucket, &[("HTTPS_PROXY", &proxy)]);
+
+    assert!(said.contains("ignoring HTTPS_PROXY"), "{said}");
+    assert_not_quoted(SECRET, &said);
 }

@@ -29,7 +29,7 @@ pub(super) fn start(options: &TelemetryOptions) -> Result<Option<SdkTracerProvid
         .with_http()
         .with_http_client(build_transport(&env_var))
         .build()
-        .map_err(|error| error.to_string())?;
+        .map_err(|error| describe_build_error(&error.to_string()))?;
 
     // The SDK's default sampler reads `OTEL_TRACES_SAMPLER`, and falls back to
     // `parentbased_always_on`.
@@ -37,6 +37,14 @@ pub(super) fn start(options: &TelemetryOptions) -> Result<Option<SdkTracerProvid
         .with_batch_exporter(exporter)
         .with_resource(build_resource(options));
     Ok(Some(provider.build()))
+}
+
+/// Cuts the exporter's message before it quotes an endpoint, which may have a password.
+fn describe_build_error(message: &str) -> String {
+    match message.split_once("invalid endpoint") {
+        Some((variable, _)) => format!("{variable}expected a URL such as http://collector:4318"),
+        None => message.to_owned(),
+    }
 }
 
 /// Reads an environment variable. An empty value is treated as unset, as the specification

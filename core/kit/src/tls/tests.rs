@@ -167,6 +167,29 @@ async fn only_a_valid_certificate_of_our_authority_for_that_name_is_accepted() {
 }
 
 #[tokio::test]
+async fn a_server_may_need_p521_and_a_post_quantum_key_exchange() {
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P521_SHA512).unwrap();
+    let params = CertificateParams::new(vec!["redis.example".to_owned()]).unwrap();
+    let certificate = params.self_signed(&key).unwrap();
+    let dir = tempfile::tempdir().unwrap();
+    write_secret(dir.path(), SecretFile::Authorities, &certificate.pem());
+    let client = build_material(dir.path(), &OWN_CA).unwrap().config();
+
+    let post_quantum = CryptoProvider {
+        kx_groups: vec![rustls::crypto::aws_lc_rs::kx_group::X25519MLKEM768],
+        ..CryptoProvider::clone(&provider())
+    };
+    let server = ServerConfig::builder_with_provider(Arc::new(post_quantum))
+        .with_protocol_versions(&[&rustls::version::TLS13])
+        .unwrap()
+        .with_no_client_auth()
+        .with_single_cert(vec![certificate.into()], key.into())
+        .unwrap();
+
+    assert_eq!(handshake(client, Arc::new(server)).await, Ok(()));
+}
+
+#[tokio::test]
 async fn the_server_name_of_a_policy_replaces_the_host_of_the_address() {
     let ca = new_authority("ours");
     let dir = tempfile::tempdir().unwrap();
@@ -258,7 +281,7 @@ async fn a_server_without_tls_has_its_own_reason() {
     write_secret(dir.path(), SecretFile::Authorities, &ca.pem());
     let client = build_material(dir.path(), &OWN_CA).unwrap().config();
 
-    let (client_io, mut server_io) = tokio::io::duplex(1024);
+    let (client_io, mut server_io) = tokio::io::duplex(64 * 1024);
     server_io
         .write_all(b"-ERR unknown command\r\n")
         .await

@@ -21,9 +21,9 @@ pub(super) fn connector(ca_file: Option<&Path>) -> Result<MakeRustlsConnect, Sto
         let ca_error =
             |e: &dyn std::fmt::Display| StoreError::CaFile(format!("{}: {e}", path.display()));
         for certificate in CertificateDer::pem_file_iter(path).map_err(|e| ca_error(&e))? {
-            roots
-                .add(certificate.map_err(|e| ca_error(&e))?)
-                .map_err(|e| ca_error(&e))?;
+            // The parser's error would quote the file, which may also have a private key.
+            let certificate = certificate.map_err(|_| ca_error(&"it is not valid PEM"))?;
+            roots.add(certificate).map_err(|e| ca_error(&e))?;
         }
         if roots.is_empty() {
             return Err(ca_error(&"it contains no certificate"));

@@ -4,6 +4,7 @@ use std::error::Error as StdError;
 
 use http::StatusCode;
 use kube::core::Status;
+use pawl_kit::secrets::{confidential_kube_error, describe_kube_error};
 use pawl_kit::tls::tls_explanation;
 use pawl_lock::{
     BackendError,
@@ -164,7 +165,8 @@ pub(super) fn from_response(
 /// Converts the error of a request that got no response.
 pub(super) fn from_transport_error(error: &(dyn StdError + 'static)) -> BackendError {
     if let Some(kube::Error::Auth(error)) = error.downcast_ref() {
-        let message = format!("failed to read the service account token: {error}");
+        let cause = describe_kube_error(error);
+        let message = format!("failed to read the service account token: {cause}");
         return BackendError::not_applied(ErrorCategory::Config, message);
     }
     pool::transport_error("the API server", error, explain_tls_failure)
@@ -198,10 +200,12 @@ fn explain_tls_failure(reason: &str) -> &'static str {
 
 /// Builds the error for when there is neither a usable kubeconfig nor a service account.
 pub(super) fn no_credentials(error: &(dyn StdError + 'static)) -> BackendError {
-    let message = "cannot connect to the API server: no kubeconfig or service account token was \
-                   found (check automountServiceAccountToken)";
+    let cause = confidential_kube_error(error).unwrap_or(
+        "no kubeconfig or service account token was found (check automountServiceAccountToken)",
+    );
+    let message = format!("cannot connect to the API server: {cause}");
     BackendError::new(ErrorCategory::Config, CallOutcome::NotApplied, message)
-        .with_source(error.to_string())
+        .with_source(describe_kube_error(error))
 }
 
 /// Builds the error for a request that could not be constructed, such as one with an invalid name
