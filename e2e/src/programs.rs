@@ -1,8 +1,10 @@
 //! Finds the programs that tests start.
 
 use std::{
-    env::{split_paths, var_os},
+    env::{join_paths, split_paths, var_os},
+    ffi::OsString,
     path::PathBuf,
+    process::Command,
 };
 
 pub use pawl_fixtures::programs::find_built;
@@ -31,6 +33,22 @@ pub fn other_checkout() -> Option<PathBuf> {
 /// Returns the path of a program of the [other version](other_checkout), if there is one.
 pub fn find_other(name: &str) -> Option<PathBuf> {
     Some(other_checkout()?.join("target/debug").join(name))
+}
+
+/// Returns a `PATH` that starts with the toolchains that `make needs` installs on a machine that
+/// lacks them.
+pub fn toolchain_path() -> OsString {
+    let toolchains = ["go", "java", "node"].map(|name| format!("target/programs/{name}/bin"));
+    let search_path = var_os("PATH").unwrap_or_default();
+    let installed = toolchains.iter().map(|dir| repo_root().join(dir));
+    join_paths(installed.chain(split_paths(&search_path))).expect("no directory has a colon")
+}
+
+/// Returns a command that runs a program of [those toolchains](toolchain_path), such as `mvn`.
+pub fn toolchain_command(name: &str) -> Command {
+    let mut command = Command::new(name);
+    command.env("PATH", toolchain_path());
+    command
 }
 
 /// Finds a program by name.

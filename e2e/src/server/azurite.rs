@@ -44,9 +44,12 @@ impl Azurite {
             install_command: "make needs-all",
         };
         let arguments = format!("--blobPort {port} --inMemoryPersistence --disableTelemetry");
-        let accounts = [("AZURITE_ACCOUNTS", format!("{ACCOUNT}:{ACCESS_KEY}").into())];
+        let variables = [
+            ("AZURITE_ACCOUNTS", format!("{ACCOUNT}:{ACCESS_KEY}").into()),
+            ("PATH", crate::programs::toolchain_path()),
+        ];
         let log = dir.path().join("log");
-        let process = ChildProcess::start(program, arguments.split(' '), &accounts, None, &log);
+        let process = ChildProcess::start(program, arguments.split(' '), &variables, None, &log);
         wait_until("Azurite listens", || {
             assert!(!process.has_exited(), "{}", process.log());
             process.log().contains("successfully listens")

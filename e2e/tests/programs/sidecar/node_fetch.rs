@@ -1,7 +1,6 @@
 //! Calls the API with Node.js's `fetch`, which does not repeat a request whose connection is reset.
 
-use std::process::Command;
-
+use pawl_e2e::programs::toolchain_command;
 use pawl_fixtures::sidecar::{DEFAULT_POLICY, TestSidecar};
 
 /// The functions that the scripts call.
@@ -26,12 +25,12 @@ fn run_script(script: &str) {
     // A debug build on a busy machine cannot renew thousands of leases within the default ttl.
     let policy = DEFAULT_POLICY.replace("ttl: 10s", "ttl: 5m");
     let sidecar = TestSidecar::start_with(&[("p", &policy)], |_| ());
-    let output = Command::new("node")
+    let output = toolchain_command("node")
         .args(["--input-type=module", "--eval"])
         .arg(format!("{FUNCTIONS}{script}"))
         .env("PAWL_URL", format!("http://{}", sidecar.address))
         .output()
-        .unwrap_or_else(|error| panic!("node: {error}; run `make needs-all`"));
+        .unwrap_or_else(|error| panic!("node: {error}; run `make needs`"));
 
     let errors = String::from_utf8_lossy(&output.stderr);
     assert!(output.status.success(), "{errors}");

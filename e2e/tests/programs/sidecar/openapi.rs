@@ -7,7 +7,10 @@ use std::{
     sync::Mutex,
 };
 
-use pawl_e2e::chart::repo_root;
+use pawl_e2e::{
+    chart::repo_root,
+    programs::{toolchain_command, toolchain_path},
+};
 use pawl_fixtures::sidecar::TestSidecar;
 
 /// The pinned version of Schemathesis, which generates requests from an OpenAPI document.
@@ -101,14 +104,7 @@ fn generated_go_client_takes_a_lock() {
     )
     .unwrap();
 
-    // `make needs-all` installs Go there if the machine has none.
-    let installed = repo_root().join("target/programs/go/bin/go");
-    let go = if installed.exists() {
-        installed
-    } else {
-        "go".into()
-    };
-    let output = run(Command::new(go)
+    let output = run(toolchain_command("go")
         .args(["run", "."])
         .env("PAWL_URL", format!("http://{}", sidecar.address))
         .current_dir(project));
@@ -128,12 +124,12 @@ fn generated_java_client_takes_a_lock() {
     )
     .unwrap();
 
-    run(Command::new("mvn")
+    run(toolchain_command("mvn")
         .args(["--batch-mode", "--quiet"])
         .arg("org.apache.maven.plugins:maven-compiler-plugin:3.16.0:compile")
         .arg("org.apache.maven.plugins:maven-dependency-plugin:3.11.0:copy-dependencies")
         .current_dir(project));
-    let output = run(Command::new("java")
+    let output = run(toolchain_command("java")
         .args(["-cp", "target/classes:target/dependency/*", "Main.java"])
         .env("PAWL_URL", format!("http://{}", sidecar.address))
         .current_dir(project));
@@ -146,6 +142,7 @@ fn generate_client(language: &str, options: &str, directory: &Path) {
         "openapi-generator-cli",
         GENERATOR_VERSION,
     ))
+    .env("PATH", toolchain_path())
     .args(["generate", "--generator-name", language])
     .args(["--additional-properties", options])
     .args(["--global-property", "apiTests=false,modelTests=false"])
