@@ -71,7 +71,7 @@ fn the_examples_with_curl_and_python_exclude_each_other() {
     assert_eq!(assert_key_is_held(&sidecar), grant["fencingToken"]);
 
     // The added line keeps the example inside its block.
-    let script = code_block("README.md", "import pawl") + "    input('!')\n";
+    let script = code_block("README.md", "import pawl") + "        input('!')\n";
     let python = start(&sidecar, &interpreter, &["-Buc", &script]);
     sidecar.eventually("Python waits", |sidecar| sidecar.waiter_count("-") == 1);
     assert_eq!(python.output(), "");
