@@ -26,6 +26,7 @@ mod metrics;
 pub mod mode;
 mod operation;
 mod options;
+mod overview;
 mod page;
 mod problem;
 mod report;
@@ -36,8 +37,18 @@ mod timeline;
 use mode::LockMode;
 pub use options::BankOptions;
 
+/// What a process serves the bank's routes for.
+#[derive(Debug, Clone, Copy)]
+enum BankRole {
+    /// It makes deductions, and reports them.
+    Replica,
+    /// It only shows the replicas of `race --serve`, which change their mode every `phase_time`.
+    RacePage { phase_time: Duration },
+}
+
 /// The state of one replica, which all its requests share.
 struct Bank {
+    role: BankRole,
     store: BankStore,
     mode: LockMode,
     /// Whether writes carry fencing tokens.
@@ -78,6 +89,8 @@ pub async fn run(options: &BankOptions, stop: &CancellationToken) -> Result<(), 
         report::publish_loop(&bank, stop),
     );
 
+    timeline::record_last_sample(&bank).await;
+
     // Stop the sidecar last, because pending requests need it to release their locks.
     if let Some(locks) = &bank.locks {
         locks.close().await;
@@ -88,9 +101,12 @@ pub async fn run(options: &BankOptions, stop: &CancellationToken) -> Result<(), 
 
 /// Serves the live page for the replicas of `store` until `stop` is cancelled. This bank publishes
 /// no report, so it does not count as a replica. It takes no lock, so it accepts no writes.
+///
+/// The page tells its reader that the replicas change their mode every `phase_time`.
 pub async fn serve_page(
     address: SocketAddr,
     store: &str,
+    phase_time: Duration,
     stop: &CancellationToken,
 ) -> Result<(), CommandError> {
     let listener = TcpListener::bind(address).await;
@@ -103,6 +119,7 @@ pub async fn serve_page(
     let store = BankStore::open(store, &store_options).await;
 
     let bank = Bank {
+        role: BankRole::RacePage { phase_time },
         store: store.map_err(command_error("cannot open the store"))?,
         mode: LockMode::None,
         fencing: false,
@@ -150,6 +167,7 @@ async fn open(options: &BankOptions) -> Result<(Arc<Bank>, TcpListener), Command
 
     let advertised = options.advertise.clone();
     let bank = Bank {
+        role: BankRole::Replica,
         store,
         mode,
         fencing: options.fencing(),

@@ -3,7 +3,7 @@
 //!
 //! A read and the write that depends on it are separate calls, so other writers can interfere
 //! between them unless [`Transaction::lock`] is used. Each write is a single transaction that
-//! checks the fence, stores the new balance and adds the ledger entry.
+//! checks the fence, stores the new balance, adds the ledger entry and updates the [`results`].
 //!
 //! All times in the store are wall-clock milliseconds, and are used only for display.
 
@@ -19,6 +19,7 @@ use crate::clock;
 mod error;
 pub(crate) mod pool;
 pub(crate) mod postgres;
+mod results;
 mod rows;
 mod sqlite;
 mod statements;
@@ -26,6 +27,7 @@ mod transaction;
 
 pub use error::StoreError;
 use pool::{ConnectionPool, DatabaseDriver};
+pub use results::{AccountSums, DeductionSums, MIXED_LOCKS, ModeResult, StoreSummary};
 pub use rows::{
     Account, AccountTotals, DEFAULT_AMOUNT, DEFAULT_BALANCE, DEFAULT_USER_ID, FencingToken, Order,
     RowId, RowSnapshot,
@@ -166,8 +168,16 @@ impl BankStore {
     /// Returns the most recently opened accounts, newest first. Accounts that were opened in the
     /// same millisecond are sorted by name.
     pub async fn newest_accounts(&self, limit: usize) -> Result<Vec<Account>, StoreError> {
-        let sql = "SELECT * FROM accounts ORDER BY opened_at DESC, user_id LIMIT $1";
-        self.select(sql, json!([limit])).await
+        self.select(statements::SELECT_NEWEST_ACCOUNTS, json!([limit]))
+            .await
+    }
+
+    /// Returns up to `limit` accounts, the sums over the others, and the lock modes' results.
+    pub async fn summary(&self, limit: usize) -> Result<StoreSummary, StoreError> {
+        let connection = self.readers.acquire().await?;
+        let summary = StoreSummary::read(&connection, limit).await?;
+        connection.return_to_pool();
+        Ok(summary)
     }
 
     /// Stores a replica's report for the other replicas to read, and deletes reports that are more
@@ -212,8 +222,13 @@ impl BankStore {
         self.write(sql, json!([start_of_second - max_age_ms]))
             .await?;
 
+        self.insert_sample(start_of_second, sample).await
+    }
+
+    /// Adds a sample to the timeline unless it has one for the millisecond `at_ms`.
+    pub async fn insert_sample(&self, at_ms: i64, sample: &Value) -> Result<(), StoreError> {
         let sql = "INSERT INTO timeline (at, sample) VALUES ($1, $2) ON CONFLICT (at) DO NOTHING";
-        let values = json!([start_of_second, sample.to_string()]);
+        let values = json!([at_ms, sample.to_string()]);
         self.write(sql, values).await.map(drop)
     }
 
@@ -225,7 +240,7 @@ impl BankStore {
         Ok(rows.iter().filter_map(sample).collect())
     }
 
-    /// Returns the lock modes of the deductions since the start of the newest sample's second.
+    /// Returns the lock modes of the deductions since the newest sample, or the start of its second.
     pub async fn modes_since_last_sample(&self) -> Result<Vec<Value>, StoreError> {
         let sql = "SELECT DISTINCT mode FROM ledger WHERE at >= (SELECT MAX(at) FROM timeline)";
         let rows: Vec<Value> = self.select(sql, json!([])).await?;

@@ -12,7 +12,7 @@ use super::execute::WriteReceipt;
 use super::extract::{JsonBody, Name, NewStatus, Units};
 use super::operation::{BankOperation, COMPLETED, CallerHeaders, PAID};
 use super::response::{JsonLine, JsonResult};
-use super::{Bank, metrics, problem::BankError, report, timeline};
+use super::{Bank, BankRole, metrics, overview, problem::BankError, report, timeline};
 use crate::store::{Account, DEFAULT_AMOUNT, DEFAULT_BALANCE, DEFAULT_USER_ID, Order, RowId};
 
 type BankState = State<Arc<Bank>>;
@@ -171,7 +171,7 @@ pub(super) async fn status(bank: BankState) -> JsonLine<Value> {
 }
 
 pub(super) async fn overview(bank: BankState) -> JsonResult {
-    Ok(JsonLine(report::overview(&bank).await?))
+    Ok(JsonLine(overview::build(&bank).await?))
 }
 
 pub(super) async fn timeline(bank: BankState) -> JsonResult {
@@ -190,7 +190,12 @@ pub(super) async fn readiness(bank: BankState) -> JsonResult {
 
 pub(super) async fn metrics(bank: BankState) -> Result<Response, BankError> {
     let totals = bank.store.totals().await?;
-    let text = metrics::render(&totals, bank.mode, &bank.deductions.lock())?;
+    let deductions = match bank.role {
+        BankRole::Replica => metrics::own_deductions(bank.mode, &bank.deductions.lock()),
+        BankRole::RacePage { .. } => metrics::all_deductions(&bank.store.summary(0).await?.modes),
+    };
+
+    let text = metrics::render(&totals, &deductions)?;
     let media_type = "text/plain; version=0.0.4; charset=utf-8";
     Ok(([(CONTENT_TYPE, media_type)], text).into_response())
 }

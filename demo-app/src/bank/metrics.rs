@@ -5,16 +5,41 @@
 
 use std::collections::BTreeMap;
 
-use prometheus::{Counter, Gauge, IntCounterVec, Opts, Registry, TextEncoder};
+use prometheus::{Counter, CounterVec, Gauge, Opts, Registry, TextEncoder};
 
 use super::{mode::LockMode, problem::STALE};
-use crate::store::AccountTotals;
+use crate::store::{AccountTotals, ModeResult};
 
-/// Renders the metrics in the Prometheus text format. `deductions` maps each result to its count.
+/// The number of deductions by lock mode and result.
+type DeductionCounts = BTreeMap<(LockMode, &'static str), f64>;
+
+/// Returns the counts of a replica. `by_result` maps each result to its count.
+#[expect(clippy::cast_precision_loss, reason = "Prometheus stores floats")]
+pub(super) fn own_deductions(
+    mode: LockMode,
+    by_result: &BTreeMap<&'static str, u64>,
+) -> DeductionCounts {
+    // Initialize the series to 0, so that a query can tell "no write was fenced" from "no data".
+    let mut counts = DeductionCounts::from([((mode, STALE), 0.0)]);
+    for (result, count) in by_result {
+        counts.insert((mode, result), *count as f64);
+    }
+    counts
+}
+
+/// Returns the counts of all replicas that have used the store. It has no record of refusals.
+pub(super) fn all_deductions(results: &[ModeResult]) -> DeductionCounts {
+    let count = |mode: LockMode| {
+        let result = results.iter().find(|result| result.mode == mode.name())?;
+        Some(((mode, "applied"), result.sums.deductions))
+    };
+    LockMode::ALL.into_iter().filter_map(count).collect()
+}
+
+/// Renders the metrics in the Prometheus text format.
 pub(super) fn render(
     totals: &AccountTotals,
-    mode: LockMode,
-    deductions: &BTreeMap<&str, u64>,
+    deductions: &DeductionCounts,
 ) -> prometheus::Result<String> {
     let balance = Gauge::new("bank_balance", "Sum of all balances in the store, in units")?;
     balance.set(totals.balance);
@@ -28,13 +53,11 @@ pub(super) fn render(
     lost.inc_by(totals.lost_updates);
 
     let help = "Total number of deductions and payments, by lock mode and result";
-    let counts = IntCounterVec::new(
+    let counts = CounterVec::new(
         Opts::new("bank_deductions_total", help),
         &["mode", "result"],
     )?;
-    // Initialize the series to 0, so that a query can tell "no write was fenced" from "no data".
-    counts.with_label_values(&[mode.name(), STALE]);
-    for (result, count) in deductions {
+    for ((mode, result), count) in deductions {
         counts
             .with_label_values(&[mode.name(), result])
             .inc_by(*count);
@@ -62,7 +85,7 @@ mod tests {
             lost_updates: 1.0,
         };
 
-        let text = render(&totals, LockMode::Row, &deductions).unwrap();
+        let text = render(&totals, &own_deductions(LockMode::Row, &deductions)).unwrap();
 
         for line in [
             "# TYPE bank_balance gauge",

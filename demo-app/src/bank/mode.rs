@@ -3,7 +3,19 @@
 use serde::{Deserialize, Serialize};
 
 /// How the bank protects a read and the write that depends on it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, clap::ValueEnum, Serialize, Deserialize)]
+#[derive(
+    Debug,
+    Clone,
+    Copy,
+    PartialEq,
+    Eq,
+    PartialOrd,
+    Ord,
+    Hash,
+    clap::ValueEnum,
+    Serialize,
+    Deserialize,
+)]
 #[serde(rename_all = "lowercase")]
 pub enum LockMode {
     /// No lock: read, wait, write. Loses money as soon as two deductions overlap.
@@ -38,6 +50,25 @@ impl LockMode {
             Self::Sidecar => "Pawl",
             Self::Row => "Row lock",
             Self::Optimistic => "Optimistic",
+        }
+    }
+
+    /// Returns a label such as "Pawl on Redis", given the backends that the sidecars report.
+    pub(super) fn label_on<'a>(self, backends: impl IntoIterator<Item = &'a str>) -> String {
+        let usual_spelling = |backend| match backend {
+            "redis" => "Redis",
+            "redlock" => "Redlock",
+            "postgres" => "Postgres",
+            "zookeeper" => "ZooKeeper",
+            "kubernetes" => "Kubernetes",
+            other => other,
+        };
+        let names: Vec<&str> = backends.into_iter().map(usual_spelling).collect();
+
+        if self == Self::Sidecar && !names.is_empty() {
+            format!("{} on {}", self.label(), names.join(" and "))
+        } else {
+            self.label().to_owned()
         }
     }
 }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
-use super::{Bank, api, problem::BankError, timeline};
+use super::{Bank, timeline};
 use crate::clock;
 
 /// How often a replica writes its report.
@@ -20,7 +20,7 @@ const REPORT_INTERVAL: Duration = Duration::from_millis(700);
 /// A replica whose last report is older than this is not displayed.
 pub(super) const MAX_REPORT_AGE_MS: i64 = 4000;
 /// The maximum number of accounts, and of locks per replica, that the page displays.
-const MAX_DISPLAYED: usize = 24;
+pub(super) const MAX_DISPLAYED: usize = 24;
 
 /// Publishes this replica's report and extends the timeline periodically until `stop` is cancelled,
 /// and then deletes the report.
@@ -89,6 +89,7 @@ fn summarize_locks(locks: &Value) -> Value {
     json!({
         "backend": locks["backend"],
         "leases": displayed.collect::<Vec<_>>(),
+        "isTruncated": leases.len() > MAX_DISPLAYED,
         "waiters": number_or_length(&locks["waiters"]),
     })
 }
@@ -99,20 +100,6 @@ fn number_or_length(value: &Value) -> u64 {
         .as_array()
         .and_then(|list| u64::try_from(list.len()).ok());
     value.as_u64().or(length).unwrap_or(0)
-}
-
-/// Returns the data for the live page: all replicas, the newest accounts, and the totals.
-pub(super) async fn overview(bank: &Bank) -> Result<Value, BankError> {
-    let accounts = bank.store.newest_accounts(MAX_DISPLAYED).await?;
-    let replicas = bank.store.reports(MAX_REPORT_AGE_MS).await?;
-
-    Ok(json!({
-        "replica": bank.replica,
-        "nowMs": clock::wall_ms(),
-        "replicas": replicas,
-        "accounts": accounts.iter().map(api::account_json).collect::<Value>(),
-        "totals": bank.store.totals().await?,
-    }))
 }
 
 #[cfg(test)]

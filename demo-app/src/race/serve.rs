@@ -55,7 +55,7 @@ pub(super) async fn run(
         "the live page is at http://{page_address}/ until Ctrl-C"
     ));
 
-    let page = bank::serve_page(page_address, &store, stop);
+    let page = bank::serve_page(page_address, &store, PAYMENT_TIME + IDLE_TIME, stop);
     try_join(page, run_phases(env, &store, stop)).await?;
     Ok(())
 }

@@ -17,6 +17,8 @@ use super::{BUSY_TIMEOUT, StoreError};
 pub(crate) struct SqlDialect {
     /// The statement that starts a write transaction.
     pub(crate) begin_statement: &'static str,
+    /// The statement that starts a transaction whose reads all see the same instant.
+    pub(crate) begin_snapshot_statement: &'static str,
     /// The clause that makes a `SELECT` lock its rows.
     pub(crate) lock_clause: &'static str,
     /// The size of the connection pool for writes.

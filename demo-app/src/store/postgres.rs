@@ -55,6 +55,7 @@ impl DatabaseDriver for PostgresDriver {
     fn dialect(&self) -> SqlDialect {
         SqlDialect {
             begin_statement: "BEGIN",
+            begin_snapshot_statement: "BEGIN ISOLATION LEVEL REPEATABLE READ READ ONLY",
             lock_clause: "FOR UPDATE",
             writer_pool_size: 12,
         }

@@ -25,6 +25,7 @@ impl DatabaseDriver for SqliteDriver {
         SqlDialect {
             // SQLite has a single lock for the whole file instead of row locks.
             begin_statement: "BEGIN IMMEDIATE",
+            begin_snapshot_statement: "BEGIN",
             lock_clause: "",
             // With one connection, the writers of a replica queue in order instead of polling for
             // the file lock.

@@ -1,5 +1,7 @@
 //! The longer SQL statements. Each of them is valid in both SQLite and Postgres.
 
+/// Creates missing tables. Deductions that `mode_results` lacks count under the mode `unknown`, so
+/// that the results add up to the accounts.
 pub(super) const CREATE_TABLES: &str = "
 CREATE TABLE IF NOT EXISTS accounts (
     user_id TEXT PRIMARY KEY, initial BIGINT NOT NULL, balance BIGINT NOT NULL, deducted BIGINT NOT NULL DEFAULT 0,
@@ -15,7 +17,13 @@ CREATE TABLE IF NOT EXISTS orders (
     id TEXT PRIMARY KEY, amount BIGINT NOT NULL, status TEXT NOT NULL, version BIGINT NOT NULL DEFAULT 1,
     last_token BIGINT NOT NULL DEFAULT 0, caller_token BIGINT NOT NULL DEFAULT 0, user_id TEXT NOT NULL);
 CREATE TABLE IF NOT EXISTS replicas (name TEXT PRIMARY KEY, seen_at BIGINT NOT NULL, report TEXT NOT NULL);
-CREATE TABLE IF NOT EXISTS timeline (at BIGINT PRIMARY KEY, sample TEXT NOT NULL)";
+CREATE TABLE IF NOT EXISTS timeline (at BIGINT PRIMARY KEY, sample TEXT NOT NULL);
+CREATE TABLE IF NOT EXISTS mode_results (
+    user_id TEXT NOT NULL, mode TEXT NOT NULL, deductions BIGINT NOT NULL DEFAULT 0, lost_updates BIGINT NOT NULL DEFAULT 0,
+    lost_amount FLOAT NOT NULL DEFAULT 0, last_version BIGINT NOT NULL DEFAULT 0, PRIMARY KEY (user_id, mode));
+INSERT INTO mode_results (user_id, mode, deductions, lost_updates, lost_amount)
+SELECT user_id, 'unknown', applied, lost_before + applied - reflected, balance - (initial - deducted) FROM accounts AS a
+WHERE applied + lost_before > 0 AND NOT EXISTS (SELECT 1 FROM mode_results AS r WHERE r.user_id = a.user_id)";
 
 pub(super) const ADD_ACCOUNT: &str = "
 INSERT INTO accounts (user_id, initial, balance, opened_at) VALUES ($1, $2, $2, $3) ON CONFLICT (user_id) DO NOTHING";
@@ -61,6 +69,32 @@ VALUES ($1, $2, $3, $4, $5, $6, $7, $8, $9)";
 pub(super) const SELECT_TOTALS: &str = "
 SELECT COALESCE(SUM(CAST(balance AS FLOAT)), 0) AS balance, COALESCE(SUM(CAST(initial - deducted AS FLOAT)), 0) AS expected,
     COALESCE(SUM(CAST(lost_before + applied - reflected AS FLOAT)), 0) AS lost_updates FROM accounts";
+
+pub(super) const SELECT_NEWEST_ACCOUNTS: &str = "
+SELECT * FROM accounts ORDER BY opened_at DESC, user_id LIMIT $1";
+
+/// Sums over the accounts that [`SELECT_NEWEST_ACCOUNTS`] leaves out. SQLite has no `OFFSET`
+/// without a `LIMIT`.
+pub(super) const SUM_OLDER_ACCOUNTS: &str = "
+SELECT COUNT(*) AS accounts, COALESCE(SUM(CAST(balance AS FLOAT)), 0) AS balance,
+    COALESCE(SUM(CAST(initial - deducted AS FLOAT)), 0) AS expected, COALESCE(SUM(CAST(applied AS FLOAT)), 0) AS deductions,
+    COALESCE(SUM(CAST(applied - reflected AS FLOAT)), 0) AS lost_updates,
+    COALESCE(SUM(CAST(balance - (initial - deducted) AS FLOAT)), 0) AS lost_amount
+FROM (SELECT * FROM accounts ORDER BY opened_at DESC, user_id LIMIT 9223372036854775807 OFFSET $1) AS older";
+
+/// `last_version` is the account's version after the mode's latest deduction.
+pub(super) const COUNT_DEDUCTION: &str = "
+INSERT INTO mode_results AS r (user_id, mode, deductions, last_version) VALUES ($1, $2, 1, $3)
+ON CONFLICT (user_id, mode) DO UPDATE SET deductions = r.deductions + 1, last_version = $3";
+
+pub(super) const COUNT_LOSS: &str = "
+INSERT INTO mode_results AS r (user_id, mode, lost_updates, lost_amount) VALUES ($1, $2, $3, CAST($4 AS BIGINT))
+ON CONFLICT (user_id, mode) DO UPDATE
+SET lost_updates = r.lost_updates + excluded.lost_updates, lost_amount = r.lost_amount + excluded.lost_amount";
+
+pub(super) const SUM_MODE_RESULTS: &str = "
+SELECT mode, SUM(CAST(deductions AS FLOAT)) AS deductions, SUM(CAST(lost_updates AS FLOAT)) AS lost_updates,
+    SUM(lost_amount) AS lost_amount FROM mode_results GROUP BY mode";
 
 pub(super) const UPSERT_REPORT: &str = "
 INSERT INTO replicas (name, seen_at, report) VALUES ($1, $2, $3) ON CONFLICT (name) DO UPDATE SET seen_at = $2, report = $3";

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::pool::PooledConnection;
 use super::statements::FencedUpdate;
-use super::{Account, FencingToken, Order, RowId, RowSnapshot, StoreError, statements};
+use super::{Account, FencingToken, Order, RowId, RowSnapshot, StoreError, results, statements};
 use crate::clock;
 
 /// The maximum sum of an account's deductions. It is far enough below `i64::MAX` that concurrent
@@ -25,7 +25,7 @@ pub struct RowChanges {
 pub struct WriteContext<'a> {
     /// The replica's name, which is recorded in the ledger.
     pub replica: &'a str,
-    /// The lock mode, which is recorded in the ledger.
+    /// The lock mode, which is recorded in the ledger and in the results.
     pub mode: &'a str,
     /// One fencing token per row, starting with the account's. A row without a token is not fenced.
     pub tokens: &'a [FencingToken],
@@ -112,6 +112,9 @@ impl<'a> Transaction<'a> {
             let balance = balance.ok_or(StoreError::Overflow)?;
 
             let row = RowId::Account(account.user_id.clone());
+            let replaced = self.lock(std::slice::from_ref(&row)).await?.account;
+            let replaced = replaced.ok_or(StoreError::ConcurrentChange)?;
+
             let token = tokens.next();
             let values = [balance, account.reflected + 1, *amount, account.epoch].map(Value::from);
             self.fenced_update(
@@ -141,6 +144,7 @@ impl<'a> Transaction<'a> {
             self.0
                 .query::<Value>(statements::INSERT_LEDGER_ENTRY, ledger_entry)
                 .await?;
+            results::record_deduction(&self.0, context.mode, account, &replaced).await?;
         }
 
         if let Some((order, status)) = &change.order {

@@ -13,5 +13,6 @@ mod curl_requests;
 mod invalid_requests;
 mod load;
 mod lock_errors;
+mod overview;
 mod race;
 mod stores;

@@ -278,6 +278,31 @@ async fn serve_keeps_the_accounts_in_a_given_store() {
 }
 
 #[tokio::test]
+async fn serve_has_the_deductions_of_its_replicas_in_its_metrics() {
+    let out = tempfile::tempdir().unwrap();
+    let (_race, page) = start_serving(out.path(), &[]).await;
+
+    let shown = async || {
+        let accounts = fetch_list(&page, "/api/overview", "accounts").await;
+        accounts
+            .first()
+            .and_then(|first| first["deductions"].as_u64())
+    };
+    wait_until("the page has deductions", async || shown().await > Some(3)).await;
+
+    let before = shown().await.unwrap();
+    let response = page.get("/metrics", TIMEOUT).await.unwrap();
+    let after = shown().await.unwrap();
+
+    let metrics = String::from_utf8_lossy(response.body());
+    let series = metrics
+        .lines()
+        .filter(|line| line.contains(r#"result="applied"} "#));
+    let values = series.map(|line| line.rsplit_once(' ').unwrap().1.parse::<u64>().unwrap());
+    assert!((before..=after).contains(&values.sum()), "{metrics}");
+}
+
+#[tokio::test]
 #[ignore = "waits for two phases of 15 s"]
 async fn serve_alternates_and_a_phase_with_pawl_loses_no_payment() {
     let out = tempfile::tempdir().unwrap();

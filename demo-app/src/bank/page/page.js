@@ -1,145 +1,219 @@
 // Fetches the overview of all replicas and the timeline from this replica every second, and
 // displays them. Data is inserted as text, never as HTML.
-import { drawTimeline, findPhases, number, withBackends } from "/timeline.js";
-
-// The page is red only while updates are being lost, which means within this many seconds.
-const RECENT_SECONDS = 5;
+import { clockTime, drawTimeline, number, phaseClasses } from "/timeline.js";
 
 const $ = (id) => document.getElementById(id);
 
-function element(name, text, className) {
+// The latest responses, and whether a request has failed since.
+let latest = null;
+let isStale = false;
+
+function element(name, className, ...children) {
   const e = document.createElement(name);
-  if (text !== undefined && text !== null) e.textContent = text;
   if (className) e.className = className;
+  e.append(...children);
   return e;
 }
 
-// Builds a table row. Each cell is [content, CSS class], where the class "n" marks a number.
-function row(cells, className) {
-  const tr = element("tr", null, className);
-  for (const [content, cellClass] of cells) {
-    const td = element("td", null, cellClass);
-    td.append(content instanceof Node ? content : String(content));
-    tr.append(td);
-  }
-  return tr;
+// Marks an element as the same one in every refresh, wherever it moves. See `update`.
+function keyed(key, e) {
+  e.dataset.key = key;
+  return e;
+}
+
+// Builds a table row with the cells `texts`, followed by the right-aligned cells `figures`.
+function row(key, texts, figures) {
+  const cells = (contents, className) => contents.map((content) => element("td", className, content));
+  return keyed(key, element("tr", "", ...cells(texts, ""), ...cells(figures, "n")));
 }
 
 function tag(text, kind) {
-  return element("span", text, `tag ${kind}`);
+  return element("span", `tag ${kind}`, text);
 }
 
-// Returns the number of updates that were lost in the last RECENT_SECONDS.
-function countRecentlyLost(data, samples) {
-  const since = data.nowMs - RECENT_SECONDS * 1000;
-  const before = samples.findLast((sample) => sample.atMs <= since) ?? samples[0] ?? data;
-  return Math.max(0, data.totals.lostUpdates - before.totals.lostUpdates);
+function count(n, noun) {
+  return `${number.format(n)} ${noun}${n === 1 ? "" : "s"}`;
 }
 
-function describeMode({ mode, locks }, labels) {
-  return withBackends(labels[mode], locks?.backend ? [locks.backend] : []);
+// Gives `parent` the content `children`. Existing nodes are reused, because the browser drops a
+// selection whose nodes are replaced.
+function update(parent, ...children) {
+  const unused = new Set(parent.childNodes);
+  const nodes = children.map((child) => {
+    const wanted = child instanceof Node ? child : new Text(child);
+    const isSame = (node) => node.nodeName === wanted.nodeName && node.dataset?.key === wanted.dataset?.key;
+    const node = [...unused].find(isSame);
+    if (!node) return wanted;
+
+    unused.delete(node);
+    if (node instanceof Text) {
+      if (node.data !== wanted.data) node.data = wanted.data;
+    } else {
+      if (node.className !== wanted.className) node.className = wanted.className;
+      if (node.title !== wanted.title) node.title = wanted.title;
+      update(node, ...wanted.childNodes);
+    }
+    return node;
+  });
+
+  for (const node of unused) node.remove();
+  for (const [index, node] of nodes.entries()) {
+    if (parent.childNodes[index] !== node) parent.insertBefore(node, parent.childNodes[index] ?? null);
+  }
 }
 
-function showTotals(data, recentlyLost, labels) {
-  $("balance").textContent = number.format(data.totals.balance);
-  $("expected").textContent = number.format(data.totals.expected);
-  $("lost").textContent = number.format(data.totals.lostUpdates);
-  $("lost-recently").textContent = number.format(recentlyLost);
-  $("recent-seconds").textContent = RECENT_SECONDS;
-  $("lost-tile").className = `tile ${recentlyLost > 0 ? "bad" : "good"}`;
-  $("count").textContent = number.format(data.replicas.length);
-  const modes = new Set(data.replicas.map((r) => describeMode(r, labels)));
-  $("modes").textContent = [...modes].join(", ") || "none running";
+// Shows a paragraph with `text`, or hides it if there is none.
+function showNote(id, text) {
+  $(id).hidden = !text;
+  update($(id), text || "");
+}
+
+function tile(label, kind, figure, hint) {
+  const parts = [element("span", "label", label), element("strong", "", figure), element("span", "hint", hint)];
+  return keyed(label, element("div", `tile ${kind}`, ...parts));
+}
+
+function resultTile({ label, deductions, lostUpdates, lostAmount }) {
+  const title = `${label}: money lost`;
+  const hasLoss = lostUpdates !== 0 || lostAmount !== 0;
+  if (!hasLoss && deductions === 0) return tile(title, "", "–", "no deductions yet");
+
+  const hint = count(lostUpdates, "lost update") + (deductions > 0 ? ` in ${count(deductions, "deduction")}` : "");
+  return tile(title, hasLoss ? "bad" : "good", number.format(lostAmount), hint);
+}
+
+function showResults({ results, totals, replicas, phaseSeconds }) {
+  const modes = new Set(replicas.map((r) => r.label));
+  update(
+    $("tiles"),
+    ...results.map(resultTile),
+    tile("Balance", "", number.format(totals.balance), `expected: ${number.format(totals.expected)}`),
+    tile(isStale ? "Last seen" : "Running now", "", count(replicas.length, "replica"), [...modes].join(", ")),
+  );
+  showNote("switching", phaseSeconds && `This demo switches between no lock and Pawl by itself, about every ${phaseSeconds} s.`);
 }
 
 // Explains the colours of the timeline's bands, which can be too narrow for their labels.
-function showLegend({ samples, labels }) {
-  const tags = new Map();
-  for (const { label, isLocked } of findPhases(samples, labels)) {
-    tags.set(label, tag(label, isLocked ? "good" : "bad"));
-  }
-  $("legend").replaceChildren("Lock mode:", ...tags.values());
+function showLegend({ phases }) {
+  const tags = [...phaseClasses(phases)].map(([label, classes]) => keyed(label, tag(label, classes)));
+  update($("legend"), "Lock mode:", ...tags);
 }
 
-function showAccounts(accounts, isLosing) {
+function accountRow(key, name, { balance, expected, lostAmount, deductions, lostUpdates }) {
+  const format = (n) => (n === null ? "–" : number.format(n));
+  const offBy = lostAmount === 0 ? "–" : (lostAmount > 0 ? "+" : "") + format(lostAmount);
+  return row(key, [name], [format(balance), format(expected), offBy, format(deductions), format(lostUpdates)]);
+}
+
+function showAccounts({ accounts, accountSums }) {
   $("no-accounts").hidden = accounts.length > 0;
-  $("accounts").replaceChildren(...accounts.map((a) => {
-    const off = a.balance - a.expected;
-    const isWrong = isLosing && a.lostUpdates > 0;
-    const lost = tag(number.format(a.lostUpdates), isWrong ? "bad" : "quiet");
-    const sign = off > 0 ? "+" : "";
-    return row([
-      [a.userId], [number.format(a.balance), "n"], [number.format(a.expected), "n"],
-      [off === 0 ? "–" : sign + number.format(off), "n wide-only"], [number.format(a.deductions), "n wide-only"], [lost, "n"],
-    ], isWrong ? "wrong" : "");
-  }));
+  update($("accounts"), ...accounts.map((a) => accountRow(a.userId, a.userId, { ...a, lostAmount: a.balance - a.expected })));
+  update($("account-sums"), ...accountSums.map((sums) => accountRow(sums.label, sums.label, sums)));
 }
 
-function showReplicas(replicas, labels) {
-  $("replicas").replaceChildren(...replicas.map((r) => {
-    const counts = Object.entries(r.deductions);
+function sidecarTag(state) {
+  if (state === null) return "–";
+  return isStale ? tag("unknown", "quiet") : tag(state, state === "up" ? "good" : "bad");
+}
+
+function showReplicas({ replicas }) {
+  update($("replicas"), ...replicas.map((r) => {
     const done = r.deductions.applied ?? 0;
-    const refused = counts.reduce((sum, [, n]) => sum + n, 0) - done;
-    const sidecar = r.sidecar === null ? "–" : tag(r.sidecar, r.sidecar === "up" ? "good" : "bad");
-    const name = element("span", r.name);
+    const refused = Object.values(r.deductions).reduce((sum, n) => sum + n, 0) - done;
+    const name = element("span", "", r.name);
     name.title = `${r.url}, process ${r.pid}`;
-    return row([
-      [name], [tag(describeMode(r, labels), r.mode === "none" ? "bad" : "")], [tag(r.fencing ? "on" : "off", r.fencing ? "good" : "quiet")],
-      [sidecar], [number.format(done), "n"], [number.format(refused), "n"],
-    ]);
+
+    const mode = tag(r.label, r.mode === "none" ? "bad" : "");
+    const fence = r.fencing ? tag("on", "good") : tag("off", "quiet");
+    return row(r.name, [name, mode, fence, sidecarTag(r.sidecar)], [done, refused].map(number.format));
   }));
 }
 
-// The replicas report at different moments, so a key's former holder can still be in one report
-// when the next is in another. The bank's locks are exclusive, and the highest token is the latest.
-function showLocks(replicas) {
-  const leases = new Map();
-  let waiters = 0;
-  for (const r of replicas) {
-    for (const lease of r.locks?.leases ?? []) {
-      const shown = leases.get(lease.key);
-      if (!shown || lease.fencingToken > shown.fencingToken) leases.set(lease.key, lease);
-    }
-    waiters = Math.max(waiters, r.locks?.waiters ?? 0);
+// Says what the table of locks does not show.
+function describeLocks({ leases, unknownReplicas, isTruncated }) {
+  if (isStale) return "It is unknown who holds a lock now.";
+
+  const notes = [];
+  if (unknownReplicas.length > 0) notes.push(`The locks of ${unknownReplicas.join(", ")} are unknown while the sidecar is down.`);
+  if (isTruncated) notes.push("More locks are held than are listed here.");
+  return notes.join(" ") || (leases.length === 0 && "No replica holds a Pawl lock right now.");
+}
+
+function showLocks({ locks }) {
+  update($("waiters"), locks.waiters > 0 && !isStale ? `${number.format(locks.waiters)} waiting` : "");
+  update($("locks"), ...locks.leases.map((l) => {
+    const isKnown = Number.isFinite(l.expiresInMs) && !isStale;
+    const ends = isKnown ? `${(l.expiresInMs / 1000).toFixed(1)} s` : "unknown";
+    return row(l.key, [l.key ?? "–", l.owner ?? "–"], [l.fencingToken ?? "–", ends]);
+  }));
+  showNote("locks-note", describeLocks(locks));
+}
+
+// Runs `change`, and keeps the reader's selection and the tables' scroll positions.
+function keepingPlace(change) {
+  // A table that became narrower would be scrolled back.
+  for (const table of document.querySelectorAll("table")) {
+    table.style.minWidth = table.parentElement.scrollLeft > 0 ? `${table.offsetWidth}px` : "";
   }
-  const sorted = [...leases.values()].sort((a, b) => String(a.key).localeCompare(String(b.key)));
-  $("no-locks").hidden = sorted.length > 0;
-  $("waiters").textContent = waiters > 0 ? `${number.format(waiters)} waiting` : "";
-  $("locks").replaceChildren(...sorted.map((l) => {
-    const ends = Number.isFinite(l.expiresInMs) ? `${(l.expiresInMs / 1000).toFixed(1)} s` : "–";
-    return row([[l.key ?? "–"], [l.owner ?? "–"], [l.fencingToken ?? "–", "n"], [ends, "n"]]);
-  }));
+
+  const selection = getSelection();
+  const readEnds = () => [selection.anchorNode, selection.anchorOffset, selection.focusNode, selection.focusOffset];
+  const ends = readEnds();
+  change();
+
+  // An end of the selection moves if its text changes, or if its row moves.
+  const [anchor, anchorOffset, focus, focusOffset] = ends;
+  const hasMoved = readEnds().some((value, index) => value !== ends[index]);
+  if (hasMoved && anchor?.isConnected && focus?.isConnected) {
+    const clamp = (node, offset) => Math.min(offset, node.length ?? node.childNodes.length);
+    selection.setBaseAndExtent(anchor, clamp(anchor, anchorOffset), focus, clamp(focus, focusOffset));
+  }
 }
 
-function showConnection(text, kind) {
-  if ($("link").textContent !== text) $("link").textContent = text;
-  $("link").className = `pill ${kind}`;
+function show() {
+  if (!latest) return;
+  const { overview, timeline } = latest;
+
+  keepingPlace(() => {
+    showResults(overview);
+    showLegend(timeline);
+    showAccounts(overview);
+    showReplicas(overview);
+    showLocks(overview);
+    update($("replica"), overview.replica);
+  });
+  drawTimeline($("timeline"), timeline, isStale);
+}
+
+// `problem` says why the latest request has failed, or is null.
+function showConnection(problem) {
+  const age = latest ? `These figures are from ${clockTime(latest.overview.nowMs)}. ` : "";
+  showNote("notice", problem && `${problem} ${age}Retrying…`);
+  document.body.classList.toggle("stale", isStale);
+  update($("link"), isStale ? "not live" : "live");
+  $("link").className = `pill ${isStale ? "bad" : "good"}`;
 }
 
 async function fetchJson(path) {
   const response = await fetch(path, { cache: "no-store", signal: AbortSignal.timeout(5000) });
-  if (!response.ok) throw new Error(String(response.status));
+  if (!response.ok) throw response;
   return response.json();
 }
 
 async function refresh() {
+  let problem = null;
   try {
-    const [data, timeline] = await Promise.all(["/api/overview", "/api/timeline"].map(fetchJson));
-    const recentlyLost = countRecentlyLost(data, timeline.samples);
-
-    showTotals(data, recentlyLost, timeline.labels);
-    drawTimeline($("timeline"), timeline);
-    window.onresize = () => drawTimeline($("timeline"), timeline);
-    showLegend(timeline);
-    showAccounts(data.accounts, recentlyLost > 0);
-    showReplicas(data.replicas, timeline.labels);
-    showLocks(data.replicas);
-    $("replica").textContent = data.replica;
-    document.body.dataset.ready = "true";
-    showConnection("live", "good");
-  } catch {
-    showConnection("no response, retrying", "bad");
+    const [overview, timeline] = await Promise.all(["/api/overview", "/api/timeline"].map(fetchJson));
+    latest = { overview, timeline };
+  } catch (failure) {
+    problem = failure instanceof Response ? `The bank responds with error ${failure.status}.` : "The bank does not respond.";
   }
   setTimeout(refresh, document.hidden ? 5000 : 1000);
+
+  isStale = problem !== null;
+  show();
+  showConnection(problem);
 }
+
+addEventListener("resize", show);
 refresh();

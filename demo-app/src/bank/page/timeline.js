@@ -7,6 +7,8 @@ const MIN_SPAN_MS = 30_000;
 const TICK_STEPS = [10, 20, 30, 60, 120, 300];
 // An upper estimate of a character's width, to decide whether a label fits.
 const CHARACTER_WIDTH = 7.5;
+// If the phases are narrower than this on average, their markers would hide the chart.
+const MIN_MARKER_DISTANCE = 40;
 
 // The vertical extent of each part.
 const MODE_BAND = { top: 0, bottom: 24 };
@@ -16,15 +18,11 @@ const HEIGHT = 304;
 
 export const number = new Intl.NumberFormat("en");
 
-// The backends whose usual spelling differs from their name in the sidecar's API.
-const BACKEND_LABELS = {
-  redis: "Redis", redlock: "Redlock", postgres: "Postgres", zookeeper: "ZooKeeper", kubernetes: "Kubernetes",
-};
+// The number of colours that page.css has for phases with a lock.
+const LOCKED_TONES = 4;
 
-// Returns a label such as "Pawl on Redis".
-export function withBackends(label, backends) {
-  const names = backends.map((name) => BACKEND_LABELS[name] ?? name);
-  return names.length > 0 ? `${label} on ${names.join(" and ")}` : label;
+export function clockTime(atMs) {
+  return new Date(atMs).toLocaleTimeString("en", { hourCycle: "h23" });
 }
 
 function svgElement(name, attributes, ...children) {
@@ -56,39 +54,36 @@ function drawGrid(plot, y, values) {
   ]);
 }
 
-// Splits the samples into phases with the same lock modes and backends. A rolling update has several
-// at once. A sample's modes are those that were in use since the previous sample.
-export function findPhases(samples, labels) {
-  const phases = [];
-  let lastBackends = [];
-  for (const [index, { modes, backends }] of samples.slice(1).entries()) {
-    // A sidecar that responds late names no backend, which must not begin a phase.
-    if (backends?.length > 0) lastBackends = backends;
-    const labelOf = (mode) => withBackends(labels[mode], mode === "sidecar" ? lastBackends : []);
-    const label = modes.map(labelOf).join(" + ");
-    if (phases.at(-1)?.label === label) continue;
-    phases.push({ label, fromMs: samples[index].atMs, isLocked: !modes.includes("none") });
-  }
-  return phases;
+// Maps the label of each phase to its CSS classes. Different locks get different colours.
+export function phaseClasses(phases) {
+  const locked = [...new Set(phases.filter(({ kind }) => kind === "locked").map(({ label }) => label))];
+  return new Map(phases.map(({ kind, label }) => {
+    const tone = kind === "locked" ? ` tone-${locked.indexOf(label) % LOCKED_TONES}` : "";
+    return [label, `phase ${kind}${tone}`];
+  }));
 }
 
-// Draws a labelled band for each phase, and a marker across both panels where one begins.
+// Draws a labelled band for each phase, and a marker across both panels where one begins. A gap
+// covers the panels too.
 function drawPhases(plot, phases) {
-  return phases.map(({ label, fromMs, isLocked }, index) => {
+  const classes = phaseClasses(phases);
+  const hasRoomForMarkers = (plot.right - plot.left) / phases.length >= MIN_MARKER_DISTANCE;
+
+  return phases.map(({ kind, label, fromMs, toMs }, index) => {
     const left = plot.x(fromMs);
-    const right = index + 1 < phases.length ? plot.x(phases[index + 1].fromMs) : plot.right;
-    const width = Math.max(0, right - left);
+    const width = plot.x(toMs) - left;
+    const height = kind === "gap" ? BALANCE_PANEL.bottom : MODE_BAND.bottom;
 
     const group = svgElement(
       "g",
-      { class: isLocked ? "phase locked" : "phase unlocked" },
+      { class: classes.get(label) },
       svgElement("title", {}, label),
-      svgElement("rect", { x: left, y: MODE_BAND.top, width, height: MODE_BAND.bottom }),
+      svgElement("rect", { x: left, y: MODE_BAND.top, width, height }),
     );
     if (width > label.length * CHARACTER_WIDTH + 8) {
       group.append(text("", left + 6, MODE_BAND.bottom - 8, label));
     }
-    if (index > 0) {
+    if (index > 0 && hasRoomForMarkers) {
       const extent = { x1: left, x2: left, y1: MODE_BAND.top, y2: BALANCE_PANEL.bottom };
       group.append(svgElement("line", { class: "marker", ...extent }));
     }
@@ -96,20 +91,12 @@ function drawPhases(plot, phases) {
   });
 }
 
-function drawLostUpdates(plot, samples) {
-  // The replicas' clocks may differ, so a later sample can have a lower count.
-  const intervals = samples.slice(1).map((sample, index) => {
-    const previous = samples[index];
-    const lost = Math.max(0, sample.totals.lostUpdates - previous.totals.lostUpdates);
-    const seconds = Math.max(1, sample.atMs - previous.atMs) / 1000;
-    return { fromMs: previous.atMs, toMs: sample.atMs, rate: lost / seconds };
-  });
-
-  const max = Math.ceil(Math.max(1, ...intervals.map(({ rate }) => rate)));
+function drawLostUpdates(plot, losses) {
+  const max = Math.ceil(Math.max(1, ...losses.map(({ perSecond }) => perSecond)));
   const y = linearScale(0, max, LOST_PANEL.bottom, LOST_PANEL.top);
-  const bars = intervals.filter(({ rate }) => rate > 0).map(({ fromMs, toMs, rate }) => {
-    const size = { width: plot.x(toMs) - plot.x(fromMs), height: y(0) - y(rate) };
-    return svgElement("rect", { class: "lost", x: plot.x(fromMs), y: y(rate), ...size });
+  const bars = losses.map(({ fromMs, toMs, perSecond }) => {
+    const size = { width: Math.max(1, plot.x(toMs) - plot.x(fromMs)), height: y(0) - y(perSecond) };
+    return svgElement("rect", { class: "lost", x: plot.x(toMs) - size.width, y: y(perSecond), ...size });
   });
 
   const title = text("panel", 0, LOST_PANEL.top - 14, "Lost updates per second");
@@ -125,40 +112,53 @@ function sinceLargeDeposit(samples) {
   return samples.slice(Math.max(0, changes.findLastIndex((change) => change > 10 * paidOut)));
 }
 
-function drawBalances(plot, samples) {
+// Splits the samples into the runs between gaps.
+function splitAtGaps(samples, phases) {
+  const gaps = phases.filter(({ kind }) => kind === "gap");
+  return [...Map.groupBy(samples, ({ atMs }) => gaps.findLast(({ toMs }) => toMs <= atMs)).values()];
+}
+
+function drawBalances(plot, samples, phases) {
   const values = samples.flatMap(({ totals }) => [totals.balance, totals.expected]);
   const [low, high] = [Math.min(...values), Math.max(...values)];
   const y = linearScale(low, high, BALANCE_PANEL.bottom, BALANCE_PANEL.top);
-  const points = (field) => samples.map(({ atMs, totals }) => [plot.x(atMs), y(totals[field])]);
+  const lines = splitAtGaps(samples, phases).flatMap((run) => {
+    const points = (field) => run.map(({ atMs, totals }) => [plot.x(atMs), y(totals[field])]);
+    return [
+      shape("polygon", "difference", [...points("balance"), ...points("expected").reverse()]),
+      shape("polyline", "actual", points("balance")),
+      shape("polyline", "expected", points("expected")),
+    ];
+  });
 
   const title = text(
     "panel", 0, BALANCE_PANEL.top - 14, "Balance: ",
     svgElement("tspan", { class: "actual" }, "━ actual"), " versus ",
     svgElement("tspan", { class: "expected" }, "╍ expected"),
   );
-  return [
-    ...drawGrid(plot, y, [low, high]),
-    shape("polygon", "gap", [...points("balance"), ...points("expected").reverse()]),
-    shape("polyline", "actual", points("balance")),
-    shape("polyline", "expected", points("expected")),
-    title,
-  ];
+  return [...drawGrid(plot, y, [low, high]), ...lines, title];
 }
 
-function drawTimeAxis(plot, startMs, endMs) {
+// An old chart gets clock times, because it no longer ends now.
+function drawTimeAxis(plot, startMs, endMs, isStale) {
   const pixelsPerSecond = plot.x(endMs) - plot.x(endMs - 1000);
-  const step = TICK_STEPS.find((seconds) => seconds * pixelsPerSecond >= 80) ?? TICK_STEPS.at(-1);
+  const step = TICK_STEPS.find((seconds) => seconds * pixelsPerSecond >= 95) ?? TICK_STEPS.at(-1);
 
-  const labels = [text("axis end", plot.right, HEIGHT - 4, "now")];
+  const describe = (ago) => {
+    if (isStale) return clockTime(endMs - ago * 1000);
+    if (ago === 0) return "now";
+    return step < 60 ? `${ago} s ago` : `${ago / 60} min ago`;
+  };
+
+  const labels = [text("axis end", plot.right, HEIGHT - 4, describe(0))];
   for (let ago = step; endMs - ago * 1000 >= startMs; ago += step) {
-    const label = step < 60 ? `${ago} s ago` : `${ago / 60} min ago`;
-    labels.push(text("axis middle", plot.x(endMs - ago * 1000), HEIGHT - 4, label));
+    labels.push(text("axis middle", plot.x(endMs - ago * 1000), HEIGHT - 4, describe(ago)));
   }
   return labels;
 }
 
 // Replaces the contents of `svg` with a response of /api/timeline.
-export function drawTimeline(svg, { samples, labels }) {
+export function drawTimeline(svg, { samples, phases, losses }, isStale) {
   svg.setAttribute("height", HEIGHT);
   if (samples.length === 0) return svg.replaceChildren();
 
@@ -169,16 +169,15 @@ export function drawTimeline(svg, { samples, labels }) {
   const left = Math.max(4, ...lengths) * CHARACTER_WIDTH + 8;
   const right = svg.clientWidth;
 
-  const endMs = samples.at(-1).atMs;
+  const endMs = phases.at(-1)?.toMs ?? samples.at(-1).atMs;
   const startMs = Math.min(samples[0].atMs, endMs - MIN_SPAN_MS);
   const plot = { left, right, x: linearScale(startMs, endMs, left, right) };
 
-  const phases = findPhases(samples, labels);
   svg.setAttribute("aria-label", `Timeline. Lock modes: ${phases.map((p) => p.label).join(", then ")}`);
   svg.replaceChildren(
     ...drawPhases(plot, phases),
-    ...drawLostUpdates(plot, samples),
-    ...drawBalances(plot, balances),
-    ...drawTimeAxis(plot, startMs, endMs),
+    ...drawLostUpdates(plot, losses),
+    ...drawBalances(plot, balances, phases),
+    ...drawTimeAxis(plot, startMs, endMs, isStale),
   );
 }

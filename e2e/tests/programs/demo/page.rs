@@ -1,131 +1,77 @@
 //! Tests of the bank's live web page in a real browser.
 
-use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
-use std::time::Duration;
+use std::process::Stdio;
 
 use hyper::Method;
+use pawl_demo::clock;
+use pawl_demo::http::HttpClient;
 use pawl_fixtures::demo::{
-    BankProcess, ChildGuard, demo_command, run_to_completion, sqlite_store, start_sidecar,
+    BankProcess, ChildGuard, TIMEOUT, demo_command, free_port, sqlite_store, start_sidecar,
     store_checks::open_store, wait_until,
 };
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
-/// Loads `url` in headless Chromium, and lets its scripts run for four seconds of virtual time.
-/// Returns the resulting DOM and the path of a screenshot.
-async fn render_page(url: &str, name: &str, dark: bool) -> (String, PathBuf) {
-    let chromium = [
-        "/usr/bin/chromium",
-        "/usr/bin/chromium-browser",
-        "/usr/bin/google-chrome",
-    ];
-    let Some(chromium) = chromium.iter().find(|path| Path::new(path).exists()) else {
-        panic!("this test needs a browser: apt-get install -y --no-install-recommends chromium");
+mod browser;
+mod stores;
+
+use browser::Browser;
+
+/// Opens or resets an account with a balance of 1000.
+async fn open_account(bank: &BankProcess, user: &str) {
+    let (status, _) = bank
+        .post("/api/balance/init", json!({"userId": user}))
+        .await;
+    assert_eq!(status, 200);
+}
+
+/// Deducts 100.
+async fn deduct(bank: &BankProcess, user: &str) {
+    let (status, _) = bank.post("/api/deduct", json!({"userId": user})).await;
+    assert_eq!(status, 200);
+}
+
+/// Deducts 100, with a stall between the read and the write.
+async fn deduct_slowly(bank: &BankProcess, user: &str, delay: &str) {
+    let body = json!({"userId": user}).to_string();
+    let delay = [("x-simulate-delay", delay)];
+    let (status, _) = bank.send(Method::POST, "/api/deduct", &body, &delay).await;
+    assert_eq!(status, 200);
+}
+
+async fn wait_for_stall(bank: &BankProcess) {
+    let is_stalled = async || bank.get("/api/status").await.1["delayed"] == 1;
+    wait_until("the request is stalled", is_stalled).await;
+}
+
+/// Deducts 100 twice on a bank without a lock, so that one write overwrites the other.
+async fn lose_an_update(bank: &BankProcess, user: &str) {
+    let overtake = async {
+        wait_for_stall(bank).await;
+        deduct(bank, user).await;
     };
+    tokio::join!(deduct_slowly(bank, user, "2s"), overtake);
+}
 
-    let screenshot_dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/screenshots");
-    std::fs::create_dir_all(&screenshot_dir).unwrap();
-    let screenshot = screenshot_dir
-        .canonicalize()
-        .unwrap()
-        .join(format!("{name}.png"));
-    let _ = std::fs::remove_file(&screenshot);
-
-    let profile = tempfile::tempdir().unwrap();
-    let mut command = Command::new(chromium);
-    command.args([
-        "--headless",
-        "--no-sandbox",
-        "--disable-gpu",
-        "--no-first-run",
-        "--disable-background-networking",
-    ]);
-    command.args([
-        "--disable-component-update",
-        "--disable-sync",
-        "--disable-dev-shm-usage",
-        "--hide-scrollbars",
-    ]);
-    command.args([
-        "--window-size=1280,1000",
-        "--virtual-time-budget=4000",
-        "--dump-dom",
-    ]);
-    if dark {
-        command.arg("--blink-settings=preferredColorScheme=0");
+/// Leaves a request stalled while it holds the lock of `user`.
+async fn hold_a_lock(bank: &BankProcess, user: &str) {
+    tokio::select! {
+        () = deduct_slowly(bank, user, "5m") => panic!("the request should still hold the lock"),
+        () = wait_for_stall(bank) => {}
     }
-    command.arg(format!("--user-data-dir={}", profile.path().display()));
-    command
-        .arg(format!("--screenshot={}", screenshot.display()))
-        .arg(url);
-
-    let output = run_to_completion(command).await;
-    assert!(
-        output.status.success(),
-        "{}",
-        String::from_utf8_lossy(&output.stderr)
-    );
-    (String::from_utf8(output.stdout).unwrap(), screenshot)
 }
 
-/// Returns the text of the element with the given id.
-fn element_text(dom: &str, id: &str) -> String {
-    let (_, rest) = dom
-        .split_once(&format!("id=\"{id}\""))
-        .unwrap_or_else(|| panic!("{id} is missing in\n{dom}"));
-    let (_, rest) = rest.split_once('>').unwrap();
-    rest.split_once('<').unwrap().0.to_owned()
+async fn wait_until_ready(client: &HttpClient) {
+    let responds = async || client.get("/readyz", TIMEOUT).await.is_ok();
+    wait_until("the bank responds", responds).await;
 }
 
-/// Returns the text of each row in the table body with the given id.
-fn table_rows(dom: &str, id: &str) -> Vec<String> {
-    let (_, rest) = dom
-        .split_once(&format!("<tbody id=\"{id}\">"))
-        .unwrap_or_else(|| panic!("{id} is missing in\n{dom}"));
-    let body = rest.split_once("</tbody>").unwrap().0;
-
-    let strip_tags = |row: &str| {
-        let texts = row
-            .split('<')
-            .filter_map(|part| part.split_once('>'))
-            .map(|(_, text)| text.trim());
-        texts
-            .filter(|text| !text.is_empty())
-            .collect::<Vec<_>>()
-            .join(" ")
-    };
-
-    body.split("<tr")
-        .skip(1)
-        .map(|row| strip_tags(&format!("<tr{row}")))
-        .collect()
-}
-
-/// Returns the numeric attribute `name` of each element whose start tag begins with `start`.
-fn attributes(dom: &str, start: &str, name: &str) -> Vec<f64> {
-    let attribute = |element: &str| {
-        let (_, rest) = element.split_once(&format!(" {name}=\"")).unwrap();
-        rest.split_once('"').unwrap().0.parse().unwrap()
-    };
-    dom.split(start).skip(1).map(attribute).collect()
-}
-
-/// Returns the y coordinates of the timeline's line with the given class.
-fn line_heights(dom: &str, class: &str) -> Vec<f64> {
-    let start = format!("<polyline class=\"{class}\" points=\"");
-    let (_, rest) = dom.split_once(&start).unwrap();
-    let points = rest.split_once('"').unwrap().0.split(' ');
-    points
-        .map(|point| point.split_once(',').unwrap().1.parse().unwrap())
-        .collect()
-}
-
-/// Sends pairs of concurrent deductions from the account `ann` until the guard is dropped.
-fn start_load(bank: &BankProcess) -> ChildGuard {
-    let mut command = demo_command(&["load", "--url", &bank.url, "--user", "ann"]);
-    command.args(["--rate", "4", "--burst", "2", "--for", "1h"]);
-    ChildGuard(command.stderr(Stdio::null()).spawn().unwrap())
+/// Starts a bank that has exited again, on the same port.
+async fn restart(bank: &mut BankProcess, store: &str, options: &[&str]) {
+    let (_, port) = bank.url.rsplit_once(':').unwrap();
+    let mut command = demo_command(&["bank", "--port", port, "--store", store]);
+    bank.process = ChildGuard(command.args(options).stderr(Stdio::null()).spawn().unwrap());
+    wait_until_ready(&bank.client).await;
 }
 
 /// Waits until the timeline has `count` samples that match `condition`.
@@ -139,68 +85,6 @@ async fn wait_for_samples(bank: &BankProcess, count: usize, condition: impl Fn(&
 }
 
 #[tokio::test]
-#[ignore = "needs Chromium"]
-async fn the_timeline_shows_that_the_losses_end_where_the_lock_begins() {
-    let dir = tempfile::tempdir().unwrap();
-    let store = sqlite_store(dir.path());
-    let (sidecar, _process) = start_sidecar(dir.path()).await;
-
-    // While updates are being lost, the page is red.
-    let mut unlocked =
-        BankProcess::start(&store, &["--lock-mode", "none", "--think", "100ms"]).await;
-    let load = start_load(&unlocked);
-    wait_for_samples(&unlocked, 3, |sample| {
-        sample["totals"]["lostUpdates"] != 0.0
-    })
-    .await;
-
-    let (dom, _) = render_page(&unlocked.url, "timeline-unlocked", false).await;
-    assert!(dom.contains(r#"class="tile bad" id="lost-tile""#), "{dom}");
-    assert!(dom.contains(r#"<tr class="wrong">"#), "{dom}");
-    assert!(!dom.contains(r#"class="marker""#), "{dom}");
-
-    // Replace the replica with one that uses Pawl, so the history can come only from the store.
-    drop(load);
-    unlocked.process.signal(Signal::TERM);
-    unlocked.process.wait().await;
-    let locked = BankProcess::start(&store, &["--sidecar", &sidecar, "--policy", "accounts"]).await;
-
-    let deduct = || locked.post("/api/deduct", json!({"userId": "ann", "amount": 1}));
-    let (first, second) = tokio::join!(deduct(), deduct());
-    assert_eq!((first.0, second.0), (200, 200));
-
-    // The page stays red for five seconds after the last loss, and there is one sample a second.
-    wait_for_samples(&locked, 7, |sample| sample["modes"] == json!(["sidecar"])).await;
-
-    let (dom, _) = render_page(&locked.url, "timeline-locked", true).await;
-    assert!(dom.contains(r#"class="tile good" id="lost-tile""#), "{dom}");
-    assert!(!dom.contains(r#"<tr class="wrong">"#), "{dom}");
-    assert_eq!(element_text(&dom, "lost-recently"), "0");
-    assert_ne!(element_text(&dom, "lost"), "0");
-
-    // The two modes may share a second, which makes a short phase between them.
-    assert!(dom.contains("Lock modes: No lock, then "), "{dom}");
-    assert!(dom.contains(", then Pawl on memory\""), "{dom}");
-    let markers = attributes(&dom, r#"<line class="marker""#, "x1");
-    let losses = attributes(&dom, r#"<rect class="lost""#, "x");
-    assert!((1..=2).contains(&markers.len()), "{dom}");
-    assert!(losses.len() >= 2, "{dom}");
-    assert!(losses.iter().all(|x| x < markers.last().unwrap()), "{dom}");
-
-    // The legend has both modes, in the colours of their bands.
-    assert!(dom.contains(r#""tag bad">No lock<"#), "{dom}");
-    assert!(dom.contains(r#""tag good">Pawl on memory<"#), "{dom}");
-
-    // The lost deductions leave the actual balance above the expected one, and y grows downwards.
-    let [actual, expected] = ["actual", "expected"].map(|class| line_heights(&dom, class));
-    let gaps: Vec<f64> = std::iter::zip(actual, expected)
-        .map(|(actual, expected)| expected - actual)
-        .collect();
-    assert!(gaps.last().unwrap() > &(gaps[0] + 10.0), "{gaps:?}");
-}
-
-#[tokio::test]
-#[ignore = "needs Chromium"]
 async fn the_timeline_has_the_mode_of_a_replica_that_writes_while_it_shuts_down() {
     let dir = tempfile::tempdir().unwrap();
     let store = sqlite_store(dir.path());
@@ -208,15 +92,11 @@ async fn the_timeline_has_the_mode_of_a_replica_that_writes_while_it_shuts_down(
     let unlocked = BankProcess::start(&store, &["--lock-mode", "none"]).await;
 
     // The replica deletes its report at SIGTERM, seconds before the stalled request writes.
-    let delay = [("x-simulate-delay", "4s")];
-    let write = unlocked.send(Method::POST, "/api/deduct", r#"{"amount":100}"#, &delay);
     let shut_down = async {
-        let is_stalled = async || unlocked.get("/api/status").await.1["delayed"] == 1;
-        wait_until("the request is stalled", is_stalled).await;
+        wait_for_stall(&unlocked).await;
         unlocked.process.signal(Signal::TERM);
     };
-    let ((status, _), ()) = tokio::join!(write, shut_down);
-    assert_eq!(status, 200);
+    tokio::join!(deduct_slowly(&unlocked, "1", "4s"), shut_down);
 
     wait_for_samples(&locked, 1, |sample| {
         sample["totals"]["balance"] == 900.0 && sample["modes"] == json!(["none", "row"])
@@ -230,128 +110,229 @@ async fn the_page_shows_lost_updates_and_lock_holders() {
     let dir = tempfile::tempdir().unwrap();
     let store = sqlite_store(dir.path());
     let (sidecar, _process) = start_sidecar(dir.path()).await;
-    // The requests without a lock must overlap even on a busy machine.
-    let unlocked = ["--lock-mode", "none", "--think", "2s"];
-    let locked = [
-        "--sidecar",
-        sidecar.as_str(),
-        "--policy",
-        "accounts",
-        "--lock-ttl",
-        "60s",
-        "--think",
-        "0s",
+    let unlocked = BankProcess::start(&store, &["--name", "<b>till-1</b>"]).await;
+    let options = [
         "--name",
-        "till-3",
+        "till-2",
+        "--sidecar",
+        &sidecar,
+        "--lock-ttl",
+        "1m",
     ];
-    let a = BankProcess::start(&store, &[&unlocked[..], &["--name", "till-1"]].concat()).await;
-    let b = BankProcess::start(&store, &[&unlocked[..], &["--name", "till-2"]].concat()).await;
-    let c = BankProcess::start(&store, &locked).await;
+    let locked = BankProcess::start(&store, &options).await;
 
-    for (bank, user) in [(&a, "unlocked"), (&c, "locked")] {
-        bank.post(
-            "/api/balance/init",
-            json!({"userId": user, "balance": 1000}),
-        )
-        .await;
-    }
+    lose_an_update(&unlocked, "unlocked").await;
+    deduct(&locked, "locked").await;
+    let mut page = Browser::open(&unlocked.url).await;
+    hold_a_lock(&locked, "locked").await;
 
-    // In each iteration, the two banks without a lock lose one update.
-    for _ in 0..2 {
-        let deduct = json!({"userId": "unlocked", "amount": 100});
-        tokio::join!(
-            a.post("/api/deduct", deduct.clone()),
-            b.post("/api/deduct", deduct)
-        );
-        c.post("/api/deduct", json!({"userId": "locked", "amount": 150}))
-            .await;
-    }
+    let tiles = [
+        "No lock: money lost 100 1 lost update in 2 deductions",
+        "Pawl: money lost 0 0 lost updates in 1 deduction",
+        "Balance 1,800 expected: 1,700",
+        "Running now 2 replicas No lock, Pawl on memory",
+    ];
+    page.wait_for(".tile", &tiles).await;
+    let accounts = ["locked 900 900 – 1 0", "unlocked 900 800 +100 2 1"];
+    assert_eq!(page.texts("#accounts tr").await, accounts);
+    page.wait_for("#switching", &[]).await;
 
-    // Stall a request while it holds the lock, so that the page has a holder to show.
-    let body = r#"{"userId":"locked","amount":50}"#;
-    let long_delay = [("x-simulate-delay", "100s")];
-    let holding = c.send(Method::POST, "/api/deduct", body, &long_delay);
-    tokio::select! {
-        _ = holding => panic!("the request should still be holding the lock"),
-        () = wait_until("the overview shows the lock", async || {
-            let (_, overview) = a.get("/api/overview").await;
-            overview["replicas"].as_array().is_some_and(|reports| reports.len() == 3
-                && reports[2]["locks"]["leases"][0].is_object()
-                && reports[0]["deductions"]["applied"] == 2)
-        }) => {}
-    }
+    // A name is text, even if it looks like HTML.
+    let replicas = [
+        "<b>till-1</b> No lock off – 2 0",
+        "till-2 Pawl on memory on up 1 0",
+    ];
+    page.wait_for("#replicas tr", &replicas).await;
 
-    let (dom, screenshot) = render_page(&a.url, "bank-light", false).await;
-    assert!(dom.contains("data-ready=\"true\""), "{dom}");
-    let sums = ["balance", "expected", "lost", "count", "modes"].map(|id| element_text(&dom, id));
-    assert_eq!(
-        sums,
-        ["1,500", "1,300", "2", "3", "No lock, Pawl on memory"]
-    );
-    assert_eq!(
-        table_rows(&dom, "accounts"),
-        ["locked 700 700 – 2 0", "unlocked 800 600 +200 4 2"]
-    );
+    let token = &locked.get("/api/balance/locked").await.1["lastToken"];
+    let held = format!("account/locked till-2 {token} ");
+    let is_held = |rows: &[String]| matches!(rows, [row] if row.starts_with(&held));
+    page.wait_until("#locks tr", is_held).await;
 
-    let replicas = table_rows(&dom, "replicas");
-    assert_eq!(
-        replicas,
-        [
-            "till-1 No lock off – 2 0",
-            "till-2 No lock off – 2 0",
-            "till-3 Pawl on memory on up 2 0"
-        ]
-    );
-
-    let locks = table_rows(&dom, "locks");
-    assert_eq!(locks.len(), 1, "{locks:?}");
-    let token = &c.get("/api/balance/locked").await.1["lastToken"];
-    let held = format!("account/locked till-3 {token} ");
-    assert!(locks[0].starts_with(&held), "{locks:?}");
-
-    assert_eq!(element_text(&dom, "link"), "live");
-    assert!(
-        std::fs::metadata(&screenshot).unwrap().len() > 20_000,
-        "{}",
-        screenshot.display()
-    );
-
-    let (dom, _) = render_page(&a.url, "bank-dark", true).await;
-    assert!(dom.contains("data-ready=\"true\""), "{dom}");
+    page.save_screenshot("bank-light").await;
+    page.use_dark_colours().await;
+    page.save_screenshot("bank-dark").await;
 }
 
 #[tokio::test]
 #[ignore = "needs Chromium"]
-async fn the_page_shows_one_holder_although_the_reports_are_from_different_moments() {
+async fn the_page_of_the_race_compares_the_modes_from_the_moment_of_the_switch() {
+    let dir = tempfile::tempdir().unwrap();
+    let address = format!("127.0.0.1:{}", free_port());
+    let mut command = demo_command(&["race", "--replicas", "2", "--serve", &address, "--out"]);
+    command
+        .arg(dir.path())
+        .stdout(Stdio::null())
+        .stderr(Stdio::null());
+    let _race = ChildGuard(command.spawn().unwrap());
+
+    let url = format!("http://{address}");
+    wait_until_ready(&HttpClient::new(&url).unwrap()).await;
+    let mut page = Browser::open(&url).await;
+
+    let has_switched = |hints: &[String]| hints.iter().any(|hint| hint == "Pawl on memory");
+    page.wait_until(".tile .hint", has_switched).await;
+    assert_eq!(
+        page.texts(".tile.bad .label").await,
+        ["No lock: money lost"]
+    );
+
+    page.wait_for(".tile.good :not(.hint)", &["Pawl: money lost", "0"])
+        .await;
+    let note = "This demo switches between no lock and Pawl by itself, about every 15 s.";
+    assert_eq!(page.texts("#switching").await, [note]);
+    page.save_screenshot("race").await;
+}
+
+#[tokio::test]
+#[ignore = "needs Chromium"]
+async fn a_chart_of_many_short_phases_has_a_key_at_any_width() {
     let dir = tempfile::tempdir().unwrap();
     let path = sqlite_store(dir.path());
-    let bank = BankProcess::start(&path, &["--lock-mode", "none"]).await;
     let store = open_store(&path, None).await.unwrap();
 
-    // The latest holder is neither in the first report nor in the last.
-    let keep_reporting = async {
-        loop {
-            for (name, token) in [("till-1", 8), ("till-2", 10), ("till-3", 9)] {
-                let lease = json!({"key": "account/ann", "owner": name, "fencingToken": token});
-                let (_, mut report) = bank.get("/api/status").await;
-                report["name"] = name.into();
-                report["locks"] = json!({"leases": [lease]});
-                store.publish_report(name, &report).await.unwrap();
-            }
-            tokio::time::sleep(Duration::from_millis(200)).await;
-        }
-    };
-    let render = async {
-        let has_reports = async || bank.get("/api/overview").await.1["replicas"][3].is_object();
-        wait_until("the overview has all reports", has_reports).await;
-        render_page(&bank.url, "bank-one-holder", false).await
-    };
-    let (dom, _) = tokio::select! {
-        page = render => page,
-        never = keep_reporting => never,
-    };
+    let now = clock::wall_ms();
+    let modes = ["none", "sidecar", "none", "row"];
+    let modes = modes.iter().flat_map(|mode| [mode; 15]).cycle();
+    let mut lost = 0;
+    for (second, mode) in (0..540).zip(modes) {
+        lost += i64::from(*mode == "none");
+        let at_ms = now + (second - 540) * 1000;
+        let expected = 1540 - second;
+        let totals = json!({"balance": expected + lost, "expected": expected, "lostUpdates": lost});
+        let sample = json!({"atMs": at_ms, "modes": [mode], "backends": [], "totals": totals});
+        store.add_sample(at_ms, &sample, 600_000).await.unwrap();
+    }
+    store.open_account("ann", 1000).await.unwrap();
+    let bank = BankProcess::start(&path, &["--lock-mode", "row"]).await;
+    let mut page = Browser::open(&bank.url).await;
 
-    assert_eq!(table_rows(&dom, "locks"), ["account/ann till-2 10 –"]);
+    for width in [1280, 360] {
+        page.resize(width).await;
+        assert_eq!(
+            page.texts("#legend .tag").await[..3],
+            ["No lock", "Pawl", "Row lock"]
+        );
+
+        // Each entry has the colour of its bands and of no others, and the key is above them.
+        let key = page
+            .map("#legend .tag", "getComputedStyle(e).backgroundColor")
+            .await;
+        let bands = page.map(".phase rect", "getComputedStyle(e).fill").await;
+        assert_ne!(key[1], key[2]);
+        assert_eq!(
+            [&bands[0], &bands[1], &bands[3]],
+            [&key[0], &key[1], &key[2]]
+        );
+        let order = page.map("#legend, #timeline", "e.id").await;
+        assert_eq!(order, ["legend", "timeline"]);
+
+        page.save_screenshot(&format!("many-phases-{width}")).await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs Chromium"]
+async fn old_figures_look_old_and_a_notice_stays_in_view() {
+    let dir = tempfile::tempdir().unwrap();
+    let (sidecar, _process) = start_sidecar(dir.path()).await;
+    let bank = BankProcess::start_with_sidecar(dir.path(), &sidecar).await;
+    let mut page = Browser::open(&bank.url).await;
+    hold_a_lock(&bank, "ann").await;
+    page.wait_for("#locks td:first-child", &["account/ann"])
+        .await;
+
+    drop(bank);
+    page.wait_until("#link", |link| link != ["live"]).await;
+    page.evaluate("scrollTo(0, document.body.scrollHeight)")
+        .await;
+
+    assert_eq!(page.texts("#replicas td:nth-child(4)").await, ["unknown"]);
+    assert_eq!(page.texts("#locks td:last-child").await, ["unknown"]);
+    let text = page.texts("main").await.concat();
+    assert!(
+        !text.contains("Running now") && !text.contains(" ago"),
+        "{text}"
+    );
+    let filter = page.map("main", "getComputedStyle(e).filter").await;
+    assert_eq!(filter, ["grayscale(1)"]);
+
+    let notice = page.texts("#notice").await.concat();
+    let start = "The bank does not respond. These figures are from ";
+    assert!(notice.starts_with(start), "{notice}");
+    let is_in_view = "scrollY > 200 && e.getBoundingClientRect().top >= 0";
+    assert_eq!(page.map("#notice", is_in_view).await, [true]);
+    page.save_screenshot("stale").await;
+}
+
+#[tokio::test]
+#[ignore = "needs Chromium"]
+async fn the_locks_of_a_sidecar_that_is_down_are_unknown() {
+    let dir = tempfile::tempdir().unwrap();
+    let (sidecar, process) = start_sidecar(dir.path()).await;
+    let options = ["--name", "till", "--sidecar", &sidecar];
+    let bank = BankProcess::start(&sqlite_store(dir.path()), &options).await;
+    let mut page = Browser::open(&bank.url).await;
+
+    drop(process);
+    page.wait_for("#replicas td:nth-child(4)", &["down"]).await;
+
+    let note = "The locks of till are unknown while the sidecar is down.";
+    assert_eq!(page.texts("section:has(#locks) .empty").await, [note]);
+}
+
+#[tokio::test]
+#[ignore = "needs Chromium"]
+async fn a_narrow_window_has_every_figure() {
+    let dir = tempfile::tempdir().unwrap();
+    let bank = BankProcess::start(&sqlite_store(dir.path()), &["--lock-mode", "none"]).await;
+    lose_an_update(&bank, "ann").await;
+    let mut page = Browser::open(&bank.url).await;
+
+    for width in [640, 320] {
+        page.resize(width).await;
+        assert_eq!(page.texts("#accounts tr").await, ["ann 900 800 +100 2 1"]);
+
+        // Only a table's own scroller may have content beyond its edge.
+        let overflows = page
+            .map("html, section, .tile", "e.scrollWidth > e.clientWidth")
+            .await;
+        assert!(!overflows.contains(&json!(true)), "{width}: {overflows:?}");
+        page.save_screenshot(&format!("narrow-{width}")).await;
+    }
+}
+
+#[tokio::test]
+#[ignore = "needs Chromium"]
+async fn a_refresh_keeps_the_selection_and_the_scroll_position() {
+    let dir = tempfile::tempdir().unwrap();
+    let (sidecar, process) = start_sidecar(dir.path()).await;
+    let bank = BankProcess::start_with_sidecar(dir.path(), &sidecar).await;
+    let mut page = Browser::open(&bank.url).await;
+    page.resize(360).await;
+
+    // Select from a name to a figure. The figure then changes, and the row moves down and up.
+    let select = "const [name, balance] = document.querySelector('#accounts tr').cells;
+        getSelection().setBaseAndExtent(name.firstChild, 1, balance.firstChild, 3)";
+    let selected = "getSelection().toString()";
+    page.evaluate(select).await;
+    open_account(&bank, "bob").await;
+    page.wait_for("#accounts td:first-child", &["bob", "ann"])
+        .await;
+    assert_eq!(page.evaluate(selected).await, "nn\t100");
+    open_account(&bank, "ann").await;
+    page.wait_for("#accounts td:first-child", &["ann", "bob"])
+        .await;
+    assert_eq!(page.evaluate(selected).await, "nn\t1,0");
+
+    // Scroll the table of locks, which then loses the row that made it wide.
+    hold_a_lock(&bank, "a-customer-with-a-long-name").await;
+    page.wait_until("#locks tr", |rows| rows.len() == 1).await;
+    let scroller = ".scroll:has(#locks)";
+    page.map(scroller, "e.scrollLeft = 150").await;
+    drop(process);
+    page.wait_for("#locks tr", &[]).await;
+    assert_eq!(page.map(scroller, "e.scrollLeft").await, [150]);
 }
 
 #[tokio::test]
@@ -404,11 +385,9 @@ async fn the_page_loads_nothing_from_other_hosts() {
         assert!(html.contains(needed), "{needed} is missing");
     }
 
-    let (dom, _) = render_page(&bank.url, "bank-empty", false).await;
-    assert_eq!(element_text(&dom, "lost"), "0");
-    assert!(table_rows(&dom, "accounts").is_empty());
-    assert!(
-        dom.contains("<p class=\"empty\" id=\"no-accounts\">"),
-        "{dom}"
-    );
+    let mut page = Browser::open(&bank.url).await;
+    assert_eq!(page.texts(".tile strong").await[..3], ["–", "–", "0"]);
+    page.wait_for("#accounts tr, tfoot tr", &[]).await;
+    assert_eq!(page.texts("#no-accounts").await.len(), 1);
+    page.save_screenshot("bank-empty").await;
 }

@@ -11,13 +11,13 @@ use pawl_fixtures::demo::{
 };
 
 /// Starts a server that has the role `bank`.
-fn start_server(options: PostgresOptions) -> PostgresServer {
+pub(super) fn start_server(options: PostgresOptions) -> PostgresServer {
     let server = PostgresServer::start(options);
     server.sql("CREATE ROLE bank LOGIN SUPERUSER");
     server
 }
 
-fn url(server: &PostgresServer, sslmode: &str) -> String {
+pub(super) fn url(server: &PostgresServer, sslmode: &str) -> String {
     let port = server.port();
     format!("postgres://bank@127.0.0.1:{port}/postgres?sslmode={sslmode}")
 }

@@ -1,0 +1,158 @@
+//! Tests of the data behind the live page. The page itself is tested in `e2e/tests/programs/demo/`.
+
+use pawl_demo::store::{Account, BankStore, RowChanges, RowId, WriteContext};
+use pawl_fixtures::demo::{BankProcess, sqlite_store, store_checks::open_store, wait_until};
+use rustix::process::Signal;
+use serde_json::{Value, json};
+
+/// Deducts `amount` from an account as it was read, whatever has been written since.
+async fn deduct(store: &BankStore, read: &Account, amount: i64, mode: &str) {
+    let change = RowChanges {
+        account: Some((read.clone(), amount)),
+        order: None,
+    };
+    let context = WriteContext {
+        mode,
+        ..WriteContext::default()
+    };
+    let transaction = store.begin().await.unwrap();
+    transaction.apply(&change, context).await.unwrap();
+}
+
+async fn read(store: &BankStore, user: &str) -> Account {
+    let rows = store.read(&[RowId::Account(user.to_owned())]).await;
+    rows.unwrap().account.unwrap()
+}
+
+/// Deducts 100 in each of `modes`, all based on the same read.
+async fn overlap(store: &BankStore, user: &str, modes: &[&str]) {
+    let account = read(store, user).await;
+    for mode in modes {
+        deduct(store, &account, 100, mode).await;
+    }
+}
+
+/// Starts a bank on `path`, and returns a line for each entry of `field` in its overview.
+async fn fetch_sums(path: &str, field: &str) -> Vec<String> {
+    let bank = BankProcess::start(path, &[]).await;
+    let (_, overview) = bank.get("/api/overview").await;
+
+    let describe = |entry: &Value| {
+        let label = entry["label"].as_str().unwrap();
+        let [amount, lost, all] =
+            ["lostAmount", "lostUpdates", "deductions"].map(|name| entry[name].as_f64().unwrap());
+        format!("{label}: {amount} in {lost} of {all}")
+    };
+    let entries = overview[field].as_array().unwrap();
+    entries.iter().map(describe).collect()
+}
+
+#[tokio::test]
+async fn a_loss_counts_against_the_mode_that_caused_it() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = sqlite_store(dir.path());
+    let store = open_store(&path, None).await.unwrap();
+    store.open_account("ann", 1000).await.unwrap();
+
+    // A writer without a lock is the cause, whether it writes first or last.
+    overlap(&store, "ann", &["none", "none"]).await;
+    overlap(&store, "ann", &["none", "sidecar"]).await;
+    overlap(&store, "ann", &["sidecar", "none"]).await;
+    overlap(&store, "ann", &["sidecar"]).await;
+    let expected = ["No lock: 300 in 3 of 4", "Pawl: 0 in 0 of 3"];
+    assert_eq!(fetch_sums(&path, "results").await, expected);
+
+    // It is not the cause of later losses, as with an expired lease or two kinds of lock.
+    overlap(&store, "ann", &["none"]).await;
+    overlap(&store, "ann", &["sidecar", "sidecar"]).await;
+    overlap(&store, "ann", &["row", "sidecar"]).await;
+    let expected = [
+        "No lock: 300 in 3 of 5",
+        "Pawl: 100 in 1 of 6",
+        "Row lock: 0 in 0 of 1",
+        "Mixed locks: 100 in 1 of 0",
+    ];
+    assert_eq!(fetch_sums(&path, "results").await, expected);
+}
+
+#[tokio::test]
+async fn an_update_that_a_later_write_restores_is_not_lost() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = sqlite_store(dir.path());
+    let store = open_store(&path, None).await.unwrap();
+
+    let early = store.open_account("ann", 1000).await.unwrap();
+    for _ in 0..3 {
+        overlap(&store, "ann", &["none"]).await;
+    }
+    let late = read(&store, "ann").await;
+    deduct(&store, &early, 7, "none").await;
+    deduct(&store, &late, 1, "none").await;
+
+    let expected = ["No lock: 7 in 1 of 5", "Pawl: 0 in 0 of 0"];
+    assert_eq!(fetch_sums(&path, "results").await, expected);
+}
+
+#[tokio::test]
+async fn the_sums_cover_unlisted_accounts_and_the_time_before_a_reset() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = sqlite_store(dir.path());
+    let store = open_store(&path, None).await.unwrap();
+
+    store.open_account("oldest", 1000).await.unwrap();
+    overlap(&store, "oldest", &["none", "none"]).await;
+    for number in 0..27 {
+        let user = number.to_string();
+        store.open_account(&user, 1000).await.unwrap();
+    }
+    overlap(&store, "26", &["none", "none", "none"]).await;
+    store.open_account("26", 1000).await.unwrap();
+
+    let expected = [
+        "4 older accounts: 100 in 1 of 2",
+        "Before resets: 200 in 2 of 3",
+        "Total: 300 in 3 of 5",
+    ];
+    assert_eq!(fetch_sums(&path, "accountSums").await, expected);
+}
+
+#[tokio::test]
+async fn losses_in_a_store_without_results_have_an_unknown_mode() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = sqlite_store(dir.path());
+    let store = open_store(&path, None).await.unwrap();
+    store.open_account("ann", 1000).await.unwrap();
+    overlap(&store, "ann", &["none", "none"]).await;
+    let database = rusqlite::Connection::open(&path).unwrap();
+    database.execute_batch("DROP TABLE mode_results").unwrap();
+
+    // The store is opened twice, and must not count the old deductions twice.
+    let store = open_store(&path, None).await.unwrap();
+    overlap(&store, "ann", &["sidecar"]).await;
+
+    let expected = [
+        "No lock: 0 in 0 of 0",
+        "Pawl: 0 in 0 of 1",
+        "Unknown mode: 100 in 1 of 2",
+    ];
+    assert_eq!(fetch_sums(&path, "results").await, expected);
+}
+
+#[tokio::test]
+async fn the_timeline_has_a_loss_from_right_before_a_shutdown() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = sqlite_store(dir.path());
+    let store = open_store(&path, None).await.unwrap();
+    store.open_account("ann", 1000).await.unwrap();
+    let mut bank = BankProcess::start(&path, &["--lock-mode", "none"]).await;
+    let has_sample = async || !store.samples().await.unwrap().is_empty();
+    wait_until("a sample was just recorded", has_sample).await;
+
+    overlap(&store, "ann", &["none", "none"]).await;
+    bank.process.signal(Signal::TERM);
+    bank.process.wait().await;
+
+    let last = store.samples().await.unwrap().pop().unwrap();
+    assert_eq!(last["totals"]["lostUpdates"], 1.0);
+    assert_eq!(last["modes"], json!(["none"]));
+}

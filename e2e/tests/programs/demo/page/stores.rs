@@ -1,0 +1,151 @@
+//! Tests of the page that run once on SQLite and once on Postgres.
+
+use std::time::Duration;
+
+use pawl_demo::clock;
+use pawl_e2e::server::postgres::PostgresOptions;
+use pawl_fixtures::demo::{BankProcess, sqlite_store, start_sidecar};
+use rustix::process::Signal;
+use serde_json::json;
+
+use super::{Browser, deduct, lose_an_update, open_account, restart, wait_for_samples};
+use crate::demo::postgres::{start_server, url};
+
+/// Defines a module with a test for each store, which calls the function of the same name.
+macro_rules! on_both_stores {
+    ($(#[$attribute:meta])* $name:ident) => {
+        mod $name {
+            use super::*;
+
+            #[tokio::test]
+            $(#[$attribute])*
+            async fn on_sqlite() {
+                let dir = tempfile::tempdir().unwrap();
+                $name(&sqlite_store(dir.path())).await;
+            }
+
+            #[tokio::test]
+            $(#[$attribute])*
+            async fn on_postgres() {
+                let server = start_server(PostgresOptions::default());
+                $name(&url(&server, "disable")).await;
+            }
+        }
+    };
+}
+
+on_both_stores!(
+    #[ignore = "needs Chromium"]
+    a_restart_in_another_mode_leaves_a_gap_and_the_loss_with_its_mode
+);
+async fn a_restart_in_another_mode_leaves_a_gap_and_the_loss_with_its_mode(store: &str) {
+    let dir = tempfile::tempdir().unwrap();
+    let (sidecar, _process) = start_sidecar(dir.path()).await;
+    let mut bank = BankProcess::start(store, &["--lock-mode", "none"]).await;
+    open_account(&bank, "ann").await;
+    let mut page = Browser::open(&bank.url).await;
+
+    lose_an_update(&bank, "ann").await;
+    bank.process.signal(Signal::TERM);
+    bank.process.wait().await;
+    page.wait_until("#link", |link| link != ["live"]).await;
+    tokio::time::sleep(Duration::from_secs(4)).await;
+
+    let restarted_at = clock::wall_ms();
+    restart(&mut bank, store, &["--sidecar", &sidecar]).await;
+    tokio::join!(deduct(&bank, "ann"), deduct(&bank, "ann"));
+    wait_for_samples(&bank, 4, |s| s["atMs"].as_i64() > Some(restarted_at)).await;
+
+    // The page that stayed open recovers by itself.
+    let key = ["No lock", "No data", "Pawl on memory"];
+    page.wait_for("#legend .tag", &key).await;
+    page.wait_for("#notice", &[]).await;
+    assert_eq!(page.texts("polyline.actual").await.len(), 2, "two lines");
+
+    let tiles = [
+        "No lock: money lost 100 1 lost update in 2 deductions",
+        "Pawl: money lost 0 0 lost updates in 2 deductions",
+        "Balance 700 expected: 600",
+        "Running now 1 replica Pawl on memory",
+    ];
+    page.wait_for(".tile", &tiles).await;
+    assert_eq!(
+        page.texts(".tile.bad .label").await,
+        ["No lock: money lost"]
+    );
+    assert_eq!(page.texts(".tile.good .label").await, ["Pawl: money lost"]);
+
+    // The bar of the loss ends within the first band.
+    let right = "e.getBBox().x + e.getBBox().width";
+    let bars = page.map("rect.lost", right).await;
+    let band = page.map(".phase.unlocked rect", right).await.remove(0);
+    assert_eq!(bars.len(), 1);
+    assert!(bars[0].as_f64().unwrap() < band.as_f64().unwrap() + 0.1);
+
+    // The loss leaves the actual balance above the expected one, and y grows downwards.
+    let last_y = "[...e.points].at(-1).y";
+    let actual = page.map("polyline.actual", last_y).await;
+    let expected = page.map("polyline.expected", last_y).await;
+    assert!(actual[1].as_f64() < expected[1].as_f64());
+
+    let kind = if store.starts_with("postgres:") {
+        "postgres"
+    } else {
+        "sqlite"
+    };
+    page.save_screenshot(&format!("restart-{kind}")).await;
+}
+
+on_both_stores!(
+    #[ignore = "needs Chromium"]
+    the_accounts_add_up_to_the_totals
+);
+async fn the_accounts_add_up_to_the_totals(store: &str) {
+    let bank = BankProcess::start(store, &["--lock-mode", "none"]).await;
+    open_account(&bank, "oldest").await;
+    lose_an_update(&bank, "oldest").await;
+    for number in 1..28 {
+        open_account(&bank, &format!("user-{number}")).await;
+    }
+    let mut page = Browser::open(&bank.url).await;
+
+    lose_an_update(&bank, "user-26").await;
+    open_account(&bank, "user-26").await;
+    lose_an_update(&bank, "user-27").await;
+
+    let sums = [
+        "4 older accounts 3,900 3,800 +100 2 1",
+        "Before resets – – +100 2 1",
+        "Total 27,800 27,600 +300 6 3",
+    ];
+    page.wait_for("tfoot tr", &sums).await;
+    let rows = page.texts("#accounts tr").await;
+    assert_eq!(rows.len(), 24);
+    let newest = ["user-26 1,000 1,000 – 0 0", "user-27 900 800 +100 2 1"];
+    assert_eq!(rows[..2], newest);
+    page.wait_for("#accounts .bad", &[]).await;
+
+    let figures = ["300", "–", "27,800", "1 replica"];
+    assert_eq!(page.texts(".tile strong").await, figures);
+
+    page.evaluate("document.querySelector('tfoot').scrollIntoView(false)")
+        .await;
+    page.save_screenshot("many-accounts").await;
+}
+
+on_both_stores!(the_figures_agree_while_deductions_are_made);
+async fn the_figures_agree_while_deductions_are_made(store: &str) {
+    let bank = BankProcess::start(store, &["--lock-mode", "none", "--think", "0s"]).await;
+    open_account(&bank, "ann").await;
+
+    for _ in 0..100 {
+        let pay = || bank.post("/api/deduct", json!({"userId": "ann", "amount": 2}));
+        let (_, _, _, (_, overview)) = tokio::join!(pay(), pay(), pay(), bank.get("/api/overview"));
+
+        let (account, result) = (&overview["accounts"][0], &overview["results"][0]);
+        for name in ["deductions", "lostUpdates"] {
+            assert_eq!(account[name].as_f64(), result[name].as_f64(), "{overview}");
+        }
+        assert_eq!(overview["accountSums"], json!([]), "{overview}");
+    }
+}
