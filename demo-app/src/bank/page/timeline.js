@@ -133,7 +133,7 @@ function drawBalances(plot, samples, phases) {
 
   const title = text(
     "panel", 0, BALANCE_PANEL.top - 14, "Balance: ",
-    svgElement("tspan", { class: "actual" }, "━ actual"), " versus ",
+    svgElement("tspan", { class: "actual" }, "━ actual"), ", ",
     svgElement("tspan", { class: "expected" }, "╍ expected"),
   );
   return [...drawGrid(plot, y, [low, high]), ...lines, title];

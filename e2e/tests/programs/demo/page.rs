@@ -298,6 +298,8 @@ async fn a_narrow_window_has_every_figure() {
             .map("html, section, .tile", "e.scrollWidth > e.clientWidth")
             .await;
         assert!(!overflows.contains(&json!(true)), "{width}: {overflows:?}");
+        let fits = "e.getBBox().width <= e.ownerSVGElement.clientWidth";
+        assert_eq!(page.map("text.panel", fits).await, [true, true], "{width}");
         page.save_screenshot(&format!("narrow-{width}")).await;
     }
 }
