@@ -126,9 +126,7 @@ fn render_table(table: &ResultTable, results: &BenchResults) -> Option<String> {
             continue;
         };
         let value = format_number(measurement.value);
-        let range = format_range(measurement, unit)
-            .map(|range| format!(" ({range})"))
-            .unwrap_or_default();
+        let range = format_range(measurement, unit).map_or_default(|range| format!(" ({range})"));
         let calls = format_calls(measurement);
         // With this unit, the rows of hot keys would be too wide for the page.
         let details = measurement.details.replace(" grants/s", "/s");
@@ -228,7 +226,7 @@ fn format_range(measurement: &Measurement, unit: &str) -> Option<String> {
 
 fn format_calls(measurement: &Measurement) -> String {
     let calls = measurement.backend_calls;
-    calls.map(|calls| format!("{calls:.2}")).unwrap_or_default()
+    calls.map_or_default(|calls| format!("{calls:.2}"))
 }
 
 /// Formats one result for the terminal, with its target. Returns `None` if no table has a row `id`.

@@ -78,7 +78,7 @@ pub(crate) fn describe_other_permits(sidecar: &SidecarClient<'_>, key: &Key) -> 
         .rev()
         .map(|count| PermitCount::try_new(count.into()));
     let keys = counts.find_map(|count| SemaphoreKeys::new(key, count.ok()?).ok());
-    let permits = keys.map(|keys| keys.permits).unwrap_or_default();
+    let permits = keys.map_or_default(|keys| keys.permits);
 
     let mut lines = Vec::new();
     let numbered: Vec<(usize, &Key)> = permits.iter().enumerate().skip(1).collect();

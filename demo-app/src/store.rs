@@ -165,13 +165,6 @@ impl BankStore {
         Ok(sums.pop().unwrap_or_default())
     }
 
-    /// Returns the most recently opened accounts, newest first. Accounts that were opened in the
-    /// same millisecond are sorted by name.
-    pub async fn newest_accounts(&self, limit: usize) -> Result<Vec<Account>, StoreError> {
-        self.select(statements::SELECT_NEWEST_ACCOUNTS, json!([limit]))
-            .await
-    }
-
     /// Returns up to `limit` accounts, the sums over the others, and the lock modes' results.
     pub async fn summary(&self, limit: usize) -> Result<StoreSummary, StoreError> {
         let connection = self.readers.acquire().await?;

@@ -578,12 +578,12 @@ impl Slot {
                 .recent_use_ends_at()
                 .filter(|end| self.latest_instant < *end),
             SlotPhase::Free { retry_at } => retry_at.filter(|_| can_call),
-            SlotPhase::Waiting { next_call_at, .. } => Some(*next_call_at).filter(|_| can_call),
+            SlotPhase::Waiting { next_call_at, .. } => can_call.then_some(*next_call_at),
             SlotPhase::Abandoning {
                 give_up_at,
                 next_call_at,
                 ..
-            } => Some(*next_call_at.min(give_up_at)).filter(|_| can_call),
+            } => can_call.then_some(*next_call_at.min(give_up_at)),
             SlotPhase::Holding(hold) => Some(self.next_hold_wake(hold)),
         };
 

@@ -344,10 +344,7 @@ impl EtcdServer {
 
     /// The server's log, including the output from before any restart.
     pub fn log(&self) -> String {
-        self.process()
-            .as_ref()
-            .map(ChildProcess::log)
-            .unwrap_or_default()
+        self.process().as_ref().map_or_default(ChildProcess::log)
     }
 
     fn signal(&self, signal: Signal) {

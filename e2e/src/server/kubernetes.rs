@@ -422,8 +422,5 @@ fn with_process(process: &Mutex<Option<ChildProcess>>, action: impl FnOnce(&Chil
 }
 
 fn process_log(process: &Mutex<Option<ChildProcess>>) -> String {
-    lock(process)
-        .as_ref()
-        .map(ChildProcess::log)
-        .unwrap_or_default()
+    lock(process).as_ref().map_or_default(ChildProcess::log)
 }

@@ -187,10 +187,7 @@ impl RedisServer {
 
     /// The server's log, or an empty string if it is not running.
     pub fn log(&self) -> String {
-        self.process()
-            .as_ref()
-            .map(ChildProcess::log)
-            .unwrap_or_default()
+        self.process().as_ref().map_or_default(ChildProcess::log)
     }
 
     fn with_process(&self, action: impl FnOnce(&ChildProcess)) {

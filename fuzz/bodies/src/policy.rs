@@ -17,7 +17,7 @@ pub fn policy(input: &[u8]) {
 
     match parse(text) {
         Ok(policy) => check_valid_policy(&policy),
-        Err(error) => assert!(!error.to_string().is_empty()),
+        Err(error) => assert_ne!(error.to_string(), ""),
     }
 
     if let Ok(raw) = serde_json::from_str(text) {

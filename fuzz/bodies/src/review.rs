@@ -105,7 +105,7 @@ fn check_review(body: &[u8]) {
     let (reply, outcome) = match run_webhook(body) {
         Ok(result) => result,
         Err(error) => {
-            assert!(!error.to_string().is_empty());
+            assert_ne!(error.to_string(), "");
             return;
         }
     };

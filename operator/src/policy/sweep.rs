@@ -76,7 +76,7 @@ async fn remove_record_if_unused(map: &ConfigMap, context: &ReconcileContext) {
     };
 
     // If the ConfigMap is empty, the policy was never delivered, and so has no leases.
-    let max_ttl = record.map(|record| record.max_ttl).unwrap_or_default();
+    let max_ttl = record.map_or_default(|record| record.max_ttl);
     let leases_may_exist = || {
         let holders = context.possible_holders(namespace, name);
         holders.required_wait(max_ttl).is_some()

@@ -237,7 +237,7 @@ impl<T: Clone, G> EntryHandle<T, G> {
         if let Some(entry) = table.entries.get_mut(&self.key)
             && entry.id == self.id
         {
-            let guard = guard.as_ref().map(Rc::downgrade).unwrap_or_default();
+            let guard = guard.as_ref().map_or_default(Rc::downgrade);
             entry.state = EntryState::Completed(now, value.clone(), guard);
             table.completed.insert((now, self.id), Rc::clone(&self.key));
             table.evict(now);

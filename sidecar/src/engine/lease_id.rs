@@ -29,7 +29,7 @@ impl LeaseId {
         let text: &[u8; Self::HEX_LEN] = text.as_bytes().try_into().ok()?;
 
         let mut bytes = [0; 16];
-        for (byte, pair) in bytes.iter_mut().zip(text.chunks_exact(2)) {
+        for (byte, pair) in bytes.iter_mut().zip(text.as_chunks::<2>().0) {
             *byte = parse_hex_digit(pair[0])? << 4 | parse_hex_digit(pair[1])?;
         }
         Some(Self(bytes))

@@ -226,8 +226,7 @@ async fn a_removed_ca_bundle_is_restored() {
             .client_config
             .ca_bundle
             .clone()
-            .map(|bundle| bundle.0)
-            .unwrap_or_default()
+            .map_or_default(|bundle| bundle.0)
     };
 
     let before = bundle().await;

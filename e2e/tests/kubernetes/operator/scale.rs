@@ -234,10 +234,7 @@ async fn recent_events(harness: &OperatorHarness) -> Vec<String> {
                 .regarding
                 .and_then(|policy| policy.name)
                 .unwrap_or_default();
-            let time = event
-                .event_time
-                .map(|time| time.0.to_string())
-                .unwrap_or_default();
+            let time = event.event_time.map_or_default(|time| time.0.to_string());
             format!("{time} {name}: {}", event.note.unwrap_or_default())
         })
         .collect();

@@ -89,10 +89,7 @@ impl EngineState {
     pub(crate) fn release_acquired_keys(&mut self, id: WaiterId) {
         let waiter = self.waiters.get_mut(id);
         let multi_key = waiter.and_then(|waiter| waiter.multi_key.take());
-        for leased in multi_key
-            .map(|multi_key| multi_key.acquired)
-            .unwrap_or_default()
-        {
+        for leased in multi_key.map_or_default(|multi_key| multi_key.acquired) {
             self.slots.release(leased.slot, leased.lease);
         }
     }
