@@ -53,6 +53,9 @@ fn main() -> ExitCode {
 
     ExitCode::from(result.unwrap_or_else(|error| {
         print_stderr(&error);
+        if error.exit_code() == error::EXIT_USAGE {
+            print_stray_settings();
+        }
         error.exit_code()
     }))
 }
@@ -62,9 +65,17 @@ fn print_usage(error: &clap::Error) -> u8 {
     // Printing only fails if the reader has closed the pipe.
     let _ = error.print();
     if error.use_stderr() {
+        print_stray_settings();
         error::EXIT_USAGE
     } else {
         0
+    }
+}
+
+/// Names the settings that start or end with an invisible character, after a usage error.
+fn print_stray_settings() {
+    for note in pawl_lock::invisible::stray_setting_notes(env::args_os(), env::vars_os()).lines() {
+        print_stderr(note);
     }
 }
 

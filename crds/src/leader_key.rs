@@ -2,7 +2,11 @@
 
 use std::{fmt, str::FromStr};
 
-use pawl_lock::{Key, PolicyName, name::InvalidNameError};
+use pawl_lock::{
+    Key, PolicyName,
+    invisible::{self, StrayCharacter},
+    name::InvalidNameError,
+};
 
 /// The key whose holder is the leader of a group of pods, written as `POLICY/KEY`.
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -25,17 +29,25 @@ pub enum LeaderKeyError {
     /// The part after the first slash is not a key.
     #[error("the key is invalid: {0}")]
     Key(InvalidNameError),
+    /// The key could be meant, but more likely differs from the one that the application locks.
+    #[error("a segment of the key {0}")]
+    Stray(StrayCharacter),
 }
 
 impl FromStr for LeaderKey {
     type Err = LeaderKeyError;
 
-    /// Ignores surrounding whitespace, as all of Pawl's annotations do.
+    /// Ignores surrounding invisible characters, as all of Pawl's annotations do.
     fn from_str(text: &str) -> Result<Self, LeaderKeyError> {
-        let (policy, key) = text.trim().split_once('/').ok_or(LeaderKeyError::NoSlash)?;
+        let (policy, key) = invisible::trim(text)
+            .split_once('/')
+            .ok_or(LeaderKeyError::NoSlash)?;
+        if let Some(stray) = key.split('/').find_map(StrayCharacter::find) {
+            return Err(LeaderKeyError::Stray(stray));
+        }
 
         Ok(Self {
-            policy: PolicyName::try_new(policy).map_err(LeaderKeyError::Policy)?,
+            policy: PolicyName::try_new(invisible::trim(policy)).map_err(LeaderKeyError::Policy)?,
             key: Key::try_new(key).map_err(LeaderKeyError::Key)?,
         })
     }

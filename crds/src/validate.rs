@@ -18,6 +18,11 @@ use crate::{LockPolicy, Violation, rule, structure};
 /// Returns every violation that was found, and at least one. The cross-field rules are evaluated
 /// only if each field is valid on its own.
 pub fn validate(document: &Value) -> Result<LockPolicy, Vec<Violation>> {
+    let explain = |violation: Violation| violation.with_stray_character(document);
+    check(document).map_err(|violations| violations.into_iter().map(explain).collect())
+}
+
+fn check(document: &Value) -> Result<LockPolicy, Vec<Violation>> {
     let Value::Object(mut fields) = document.clone() else {
         return Err(vec![Violation::new("", "must be an object")]);
     };

@@ -2,6 +2,9 @@
 
 use std::fmt;
 
+use pawl_lock::invisible::StrayCharacter;
+use serde_json::Value;
+
 /// How many characters of an unknown field's name are reported.
 const MAX_REPORTED_NAME_CHARS: usize = 64;
 
@@ -23,6 +26,16 @@ impl Violation {
             path: path.into(),
             message: message.into(),
         }
+    }
+
+    /// Adds that the field's value in `document` starts or ends with an invisible character.
+    pub(crate) fn with_stray_character(mut self, document: &Value) -> Self {
+        let pointer = format!("/{}", self.path.replace(['.', '['], "/").replace(']', ""));
+        let text = document.pointer(&pointer).and_then(Value::as_str);
+        if let Some(stray) = text.and_then(StrayCharacter::find) {
+            self.message = format!("{}; its value {stray}", self.message);
+        }
+        self
     }
 
     /// Reports an unknown field. Its name is untrusted input, so it is truncated and escaped to

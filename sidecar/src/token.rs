@@ -10,6 +10,7 @@ use std::{
 };
 
 use pawl_kit::secrets::Secret;
+use pawl_lock::invisible::StrayCharacter;
 
 use crate::file_access::FileAccess;
 
@@ -66,7 +67,8 @@ fn read_token(file: File) -> io::Result<BearerToken> {
         let problem = "the token must be 32 to 4096 printable ASCII characters without spaces; \
                        generate one with `openssl rand -hex 32`, or delete the file and let the \
                        sidecar create it";
-        Err(io::Error::new(io::ErrorKind::InvalidData, problem))
+        let stray = StrayCharacter::find(token).map_or_default(|it| format!("the file {it}, but "));
+        Err(io::Error::new(io::ErrorKind::InvalidData, stray + problem))
     }
 }
 

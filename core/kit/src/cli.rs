@@ -8,7 +8,7 @@ use std::{
 use clap::{Args, Command, Parser, builder::Resettable};
 
 use crate::{
-    config::{ConfigError, EX_USAGE, SettingName},
+    config::{ConfigError, EX_USAGE, SettingName, stray_setting_notes},
     telemetry::{LogFilter, LogFormat},
 };
 
@@ -52,6 +52,7 @@ pub fn parse<A: Parser>(args: impl IntoIterator<Item = OsString>) -> Result<A, E
         // Fails only if standard error is closed.
         let _ = error.print();
         if error.use_stderr() {
+            eprint!("{}", stray_setting_notes());
             ExitCode::from(EX_USAGE)
         } else {
             ExitCode::SUCCESS

@@ -75,9 +75,15 @@ impl ConfigError {
 
     /// Prints the error to standard error and returns exit code 64 for `main`.
     pub fn report(&self, program: &str) -> ExitCode {
-        eprintln!("{program}: {self}\nTry '{program} --help' for all settings.");
+        let notes = stray_setting_notes();
+        eprintln!("{program}: {self}\n{notes}Try '{program} --help' for all settings.");
         ExitCode::from(EX_USAGE)
     }
+}
+
+/// Names the settings of this process that start or end with an invisible character.
+pub fn stray_setting_notes() -> String {
+    pawl_lock::invisible::stray_setting_notes(std::env::args_os(), std::env::vars_os())
 }
 
 /// Parses an IP address and a port, such as `127.0.0.1:4600` or `[::1]:4600`. Host names are

@@ -11,8 +11,8 @@
 //! * Lock decisions take the time from [`clock`] and from nowhere else.
 //!
 //! # Must not depend on
-//! Kubernetes clients, lock backends or their drivers. The only item that this crate uses from
-//! [`pawl_lock`] is `Instant`.
+//! Kubernetes clients, lock backends or their drivers. Of [`pawl_lock`], this crate uses only
+//! `Instant` and the `invisible` module.
 
 pub mod admin;
 pub mod body;
@@ -28,6 +28,7 @@ pub mod metrics;
 pub mod problem;
 pub mod secrets;
 pub mod telemetry;
+pub mod text;
 pub mod tls;
 pub mod watch;
 pub mod watchdog;

@@ -42,7 +42,7 @@ impl Secret {
         Self(Zeroizing::new(text))
     }
 
-    /// Reads a secret from a file, stripping one trailing newline.
+    /// Reads a secret from a file, stripping a byte order mark and one trailing newline.
     ///
     /// # Errors
     /// Fails if the file is missing, empty, too large, not UTF-8 or unreadable.
@@ -362,12 +362,13 @@ fn read_secret_file(path: &Path, max_bytes: usize) -> Result<Option<Secret>, Sec
         });
     }
 
-    let text = std::str::from_utf8(&bytes).map_err(|_| SecretError::NotText {
+    let text = crate::text::decode(&bytes).ok_or_else(|| SecretError::NotText {
         path: path.to_owned(),
     })?;
-    let text = text
-        .strip_suffix('\n')
-        .map_or(text, |text| text.strip_suffix('\r').unwrap_or(text));
+    let text = Zeroizing::new(text.into_owned());
+    let text = text.strip_suffix('\n').map_or(text.as_str(), |text| {
+        text.strip_suffix('\r').unwrap_or(text)
+    });
     Ok((!text.is_empty()).then(|| Secret::new(text.to_owned())))
 }
 

@@ -19,6 +19,7 @@ use rustls::{ClientConfig, RootCertStore};
 use rustls_native_certs::{CertificateResult, ErrorKind};
 
 use crate::secrets::{Fingerprint, Secret, SecretBundle, SecretError, SecretFile};
+use crate::text::{align_pem, decode};
 
 mod reason;
 mod reload;
@@ -337,7 +338,18 @@ pub(crate) fn config_from_files(
 fn system_roots() -> Result<RootCertStore, TlsError> {
     let is_set = |name| std::env::var_os(name).is_some_and(|value| !value.is_empty());
     let is_explicit = is_set("SSL_CERT_FILE") || is_set("SSL_CERT_DIR");
-    root_store_from(rustls_native_certs::load_native_certs(), is_explicit)
+
+    let mut found = rustls_native_certs::load_native_certs();
+    // The library misses the sections of this file that do not start their line.
+    let file = std::env::var_os("SSL_CERT_FILE").and_then(|path| std::fs::read(path).ok());
+    let text = file.as_deref().and_then(decode).unwrap_or_default();
+    for certificate in CertificateDer::pem_slice_iter(align_pem(&text).as_bytes()).flatten() {
+        if !found.certs.contains(&certificate) {
+            found.certs.push(certificate);
+        }
+    }
+
+    root_store_from(found, is_explicit)
 }
 
 /// Builds a store from the certificates that were `found`. If there are none, falls back to the
@@ -398,9 +410,14 @@ impl PemFile {
         Ok(Self { text, path })
     }
 
+    fn aligned(&self) -> Secret {
+        Secret::new(align_pem(self.text.expose()))
+    }
+
     fn certificates(&self) -> Result<Vec<CertificateDer<'static>>, TlsError> {
         let path = self.path.clone();
-        let found = CertificateDer::pem_slice_iter(self.text.expose().as_bytes());
+        let text = self.aligned();
+        let found = CertificateDer::pem_slice_iter(text.expose().as_bytes());
         match found.collect::<Result<Vec<_>, _>>() {
             Err(error) => Err(TlsError::Pem {
                 path,
@@ -413,12 +430,14 @@ impl PemFile {
 
     fn private_key(&self) -> Result<PrivateKeyDer<'static>, TlsError> {
         let path = self.path.clone();
-        PrivateKeyDer::from_pem_slice(self.text.expose().as_bytes()).map_err(|error| match error {
-            pem::Error::NoItemsFound => TlsError::NoKey { path },
-            error => TlsError::Pem {
-                path,
-                problem: pem_problem(&error),
-            },
+        PrivateKeyDer::from_pem_slice(self.aligned().expose().as_bytes()).map_err(|error| {
+            match error {
+                pem::Error::NoItemsFound => TlsError::NoKey { path },
+                error => TlsError::Pem {
+                    path,
+                    problem: pem_problem(&error),
+                },
+            }
         })
     }
 }

@@ -21,6 +21,7 @@
 
 pub mod backend;
 pub mod duration;
+pub mod invisible;
 pub mod lease;
 pub mod mark;
 pub mod name;

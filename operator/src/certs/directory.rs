@@ -5,7 +5,7 @@ use std::{fs, io, path::Path, sync::Arc, time::Duration};
 use pawl_kit::{
     admin::{HealthConcern, ReadinessLatch},
     clock::Clock,
-    tls,
+    text, tls,
     watch::DirectoryWatch,
 };
 use rustls::{
@@ -83,7 +83,10 @@ pub(super) async fn run(
 /// Reads and validates `tls.crt` and `tls.key`. `now` is a Unix timestamp in seconds.
 fn load(directory: &Path, now: i64) -> Result<ServingCertificate, CertificateLoadError> {
     let read = |file: &'static str| {
-        fs::read(directory.join(file)).map_err(|source| CertificateLoadError::Read { file, source })
+        let bytes = fs::read(directory.join(file))
+            .map_err(|source| CertificateLoadError::Read { file, source })?;
+        let pem = text::align_pem(&text::decode(&bytes).unwrap_or_default());
+        Ok::<_, CertificateLoadError>(pem.into_bytes())
     };
     let chain: Vec<_> = CertificateDer::pem_slice_iter(&read("tls.crt")?)
         .collect::<Result<_, _>>()

@@ -68,8 +68,12 @@ pub(super) fn parse_without<T: DeserializeOwned + Default>(
         return Err(BodyError::UnsupportedMediaType);
     }
 
+    let text = pawl_kit::text::decode(bytes).ok_or_else(|| {
+        BodyError::NotJson("the body is not valid UTF-8; other charsets are not supported".into())
+    })?;
+
     // Both are parsed, because a struct accepts an array, and a `Value` hides duplicate fields.
-    match serde_json::from_slice(bytes) {
+    match serde_json::from_str(&text) {
         Ok(Value::Object(fields)) => {
             for &ForeignField { name, call } in excluded {
                 if fields.contains_key(name) {
@@ -78,15 +82,12 @@ pub(super) fn parse_without<T: DeserializeOwned + Default>(
                 }
             }
 
-            let mut json = serde_json::Deserializer::from_slice(bytes);
+            let mut json = serde_json::Deserializer::from_str(&text);
             serde_path_to_error::deserialize(&mut json)
                 .map_err(|error| BodyError::from_serde(&error, excluded))
         }
         Ok(Value::Null) => Ok(T::default()),
         Ok(_) => Err(BodyError::NotAnObject),
-        Err(error) if str::from_utf8(bytes).is_err() => Err(BodyError::NotJson(format!(
-            "the body is not valid UTF-8 ({error}); other charsets are not supported"
-        ))),
         Err(error) => Err(BodyError::NotJson(error.to_string())),
     }
 }

@@ -8,6 +8,7 @@ use pawl_crds::{
     names::{API_VERSION, KIND},
 };
 use pawl_kit::config::{ConfigError, SettingName};
+use pawl_lock::invisible;
 use serde_json::{Value, json};
 
 use super::{
@@ -101,7 +102,7 @@ impl PolicySourceArgs {
 
         let set_variable = variable(SET.env);
         let flags = self.set.iter().map(String::as_str);
-        let assignments = set_variable.lines().chain(flags);
+        let assignments = set_variable.lines().chain(flags).map(invisible::trim);
         let assignments: Vec<_> = assignments.filter(|line| !line.is_empty()).collect();
 
         let url = if self.private {
@@ -177,7 +178,7 @@ fn dev_policy(assignments: &[&str]) -> Result<InlinePolicy, ConfigError> {
 }
 
 fn parse_url(url: &str, variable: ReadVariable<'_>) -> Result<BackendUrl, ConfigError> {
-    BackendUrl::parse(url, variable)
+    BackendUrl::parse(invisible::trim(url), variable)
         .map_err(|error| ConfigError::new(BACKEND, error.problem, error.remedy))
 }
 
@@ -204,7 +205,17 @@ fn build_policy(url: BackendUrl, assignments: &[&str]) -> Result<InlinePolicy, C
     }
     for assignment in assignments {
         let (field, value) = assignment.split_once('=').unwrap_or_default();
+        let [field, value] = [field, value].map(invisible::trim);
         set_field(&mut document, field, value, SET)?;
+        // An empty prefix or name would select the locks of every other careless user.
+        if value.is_empty() {
+            let problem = format!("the value of {field} is empty");
+            return Err(ConfigError::new(
+                SET,
+                problem,
+                "check for an unset variable",
+            ));
+        }
     }
 
     let refusal = |setting, error: &dyn std::error::Error| {

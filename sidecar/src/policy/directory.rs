@@ -10,6 +10,7 @@ use std::{
 
 use pawl_crds::{MAX_DOCUMENT_BYTES, PolicyParseError, StorageLocation, names::RESTARTED_FILE};
 use pawl_kit::clock::WallTime;
+use pawl_kit::text;
 use pawl_lock::PolicyName;
 use sha2::{Digest, Sha256};
 
@@ -161,9 +162,7 @@ fn read_policy_file(name: &str, path: &Path) -> PolicyFile {
 
 /// Guesses which policy an invalid file was meant to define.
 fn intended_policy(file: &str, bytes: &[u8]) -> Option<PolicyName> {
-    let declared = std::str::from_utf8(bytes)
-        .ok()
-        .and_then(pawl_crds::parse_name);
+    let declared = text::decode(bytes).and_then(|text| pawl_crds::parse_name(&text));
     let stem = Path::new(file).file_stem().and_then(|stem| stem.to_str());
     let name = declared.as_deref().or(stem)?;
     PolicyName::try_new(name).ok()
@@ -184,8 +183,11 @@ fn read_bytes(path: &Path) -> Result<Vec<u8>, LoadError> {
 }
 
 fn parse_policy(name: &str, hash: &str, bytes: &[u8]) -> Result<LoadedPolicy, LoadError> {
-    let text = std::str::from_utf8(bytes).map_err(|_| LoadError::Encoding)?;
-    let policy = pawl_crds::parse(text)?;
+    // The file was cut off here, although its text may be shorter than the limit.
+    if bytes.len() > MAX_DOCUMENT_BYTES {
+        return Err(pawl_crds::PolicyParseError::TooLong.into());
+    }
+    let policy = pawl_crds::parse(&text::decode(bytes).ok_or(LoadError::Encoding)?)?;
 
     let origin = PolicyOrigin {
         file: name.to_owned(),
@@ -238,7 +240,7 @@ mod tests {
         let deep = [b'['; 1_000];
         let cases: [(&str, &[u8], &str); 6] = [
             ("empty.yaml", b"", "empty"),
-            ("bytes.yaml", b"\xff\xfe", "encoding"),
+            ("bytes.yaml", b"a: \xff", "encoding"),
             ("syntax.yaml", b"a: [", "syntax"),
             ("refused.yaml", b"{\"kind\":\"LockPolicy\"}", "refused"),
             ("long.yaml", &long, "too_long"),

@@ -92,7 +92,6 @@ fn invalid_json_is_400() {
         b"{\"ttl\":\"1s\"",
         b"{} {}",
         b"{}x",
-        b"\xef\xbb\xbf{}",
         b"{\"owner\":\"\xff\xfe\"}",
         b"{\"owner\":\"\\ud800\"}",
         b"{\"ttl\":NaN}",

@@ -14,6 +14,7 @@ mod debug_log;
 mod dev;
 mod golden;
 mod idempotency;
+mod invisible;
 mod key;
 mod leader;
 mod metrics;

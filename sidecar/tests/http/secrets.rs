@@ -83,7 +83,9 @@ fn an_unusable_authority_is_named_and_has_its_path_only_outside_a_pod() {
 /// to an acquire, the unauthenticated pages, and its debug log.
 fn everything_said(backend: &str, variables: &[(&str, &str)]) -> String {
     let mut sidecar = TestSidecar::start_without_files(|command| {
-        command.args(["--backend", backend, "--log-level", "debug"]);
+        command
+            .env("PAWL_BACKEND", backend)
+            .args(["--log-level", "debug"]);
         command.envs(variables.iter().copied());
     });
 

@@ -31,6 +31,18 @@ fn one_trailing_newline_is_stripped() {
 }
 
 #[test]
+fn a_byte_order_mark_selects_the_encoding() {
+    for content in [&b"\xef\xbb\xbfab\r\n"[..], b"\xff\xfea\0b\0\r\0\n\0"] {
+        let (_dir, secrets) = secret_dir_with(&[("password", content)]);
+        let secrets = secrets.load("payments").unwrap();
+        assert_eq!(
+            secrets.require(SecretFile::Password).unwrap().expose(),
+            "ab"
+        );
+    }
+}
+
+#[test]
 fn a_missing_file_is_named_when_it_is_required() {
     let (dir, secrets) = secret_dir_with(&[("username", b"\n")]);
     let path = dir.path().display().to_string();

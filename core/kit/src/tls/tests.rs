@@ -190,6 +190,33 @@ async fn a_server_may_need_p521_and_a_post_quantum_key_exchange() {
 }
 
 #[tokio::test]
+async fn every_certificate_of_a_file_counts_however_it_was_saved() {
+    let authorities = [new_authority("ours"), new_authority("other")];
+    let [ours, other] = authorities.each_ref().map(|ca| ca.pem());
+    let dir = tempfile::tempdir().unwrap();
+
+    for bundle in [
+        format!("\u{feff}{ours}{other}"),
+        format!("{ours}\u{feff}{other}"),
+        format!("{}{other}", ours.trim_end()),
+        format!("{}\u{feff}{other}", ours.trim_end()),
+        format!("{ours}{other}").replace('\n', " \r\n    "),
+    ] {
+        write_secret(dir.path(), SecretFile::Authorities, &bundle);
+        let client = build_material(dir.path(), &OWN_CA).unwrap().config();
+
+        for ca in &authorities {
+            let server = server_config(&issue_pair(ca, "redis.example"), None);
+            assert_eq!(
+                handshake(client.clone(), server).await,
+                Ok(()),
+                "{bundle:?}"
+            );
+        }
+    }
+}
+
+#[tokio::test]
 async fn the_server_name_of_a_policy_replaces_the_host_of_the_address() {
     let ca = new_authority("ours");
     let dir = tempfile::tempdir().unwrap();

@@ -104,6 +104,13 @@ impl BackendError {
         )
     }
 
+    /// Appends a clause to the message.
+    #[must_use]
+    pub fn with_note(mut self, note: impl fmt::Display) -> Self {
+        self.message = format!("{}; {note}", self.message).into();
+        self
+    }
+
     /// Attaches the underlying cause, which is meant for the log.
     #[must_use]
     pub fn with_source(mut self, source: impl Into<Box<dyn StdError + Send + Sync>>) -> Self {

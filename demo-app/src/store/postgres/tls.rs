@@ -20,7 +20,10 @@ pub(super) fn connector(ca_file: Option<&Path>) -> Result<MakeRustlsConnect, Sto
     if let Some(path) = ca_file {
         let ca_error =
             |e: &dyn std::fmt::Display| StoreError::CaFile(format!("{}: {e}", path.display()));
-        for certificate in CertificateDer::pem_file_iter(path).map_err(|e| ca_error(&e))? {
+        let text = std::fs::read_to_string(path).map_err(|e| ca_error(&e))?;
+        // The parser would skip a certificate that follows a byte order mark.
+        for certificate in CertificateDer::pem_slice_iter(text.replace('\u{feff}', "\n").as_bytes())
+        {
             // The parser's error would quote the file, which may also have a private key.
             let certificate = certificate.map_err(|_| ca_error(&"it is not valid PEM"))?;
             roots.add(certificate).map_err(|e| ca_error(&e))?;

@@ -41,6 +41,25 @@ fn a_prefix_or_a_name_joins_the_locks_of_a_policy_file() {
 }
 
 #[test]
+fn a_rejected_password_is_explained_by_its_invisible_character() {
+    let redis = ProtectedRedis::start();
+    let secrets = tempfile::tempdir().unwrap();
+    std::fs::create_dir(secrets.path().join("default")).unwrap();
+    std::fs::write(secrets.path().join("default/password"), "hunter/2 \n").unwrap();
+    let sidecar = TestSidecar::start_without_files(|command| {
+        command.args(["--backend", &redis.url(), "--secrets"]);
+        command.arg(secrets.path());
+        command.args(["--set", "backend.redis.credentialsSecretRef.name=redis"]);
+    });
+
+    let expected = "Redis rejected the username or password; the password ends with a space";
+    sidecar.wait_for_log(expected);
+    let refusal = sidecar.call("POST", "/v1/locks/default/job", "");
+    assert!(refusal.body.contains(expected), "{refusal:?}");
+    assert!(!refusal.body.contains(PASSWORD_START), "{refusal:?}");
+}
+
+#[test]
 fn a_wrong_password_appears_in_no_output() {
     let redis = ProtectedRedis::start();
     let url = URL_WITH_PASSWORD.replace('@', "-wrong@");

@@ -138,7 +138,8 @@ async fn sslmode_enables_verified_tls() {
     assert_eq!(refusal.body["code"], "backend_tls", "{refusal:?}");
 
     let trust_store = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(&trust_store, authority.certificate()).unwrap();
+    // Windows saves a file with this mark.
+    std::fs::write(&trust_store, format!("\u{feff}{}", authority.certificate())).unwrap();
     let environment = [("SSL_CERT_FILE", trust_store.path().into())];
     let trusting = SidecarProcess::start_with_env(&environment, "trusting", &spec).await;
     acquire(&trusting, "a", r#"{"wait":"20s"}"#).await;

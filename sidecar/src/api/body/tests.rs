@@ -54,7 +54,6 @@ fn invalid_json_and_other_values_have_different_errors() {
         b"{}{}",
         b"{} x",
         b" ",
-        b"\xef\xbb\xbf{}",
         b"{\"ttl\":\"\xff\"}",
         b"{\"ttl\":\"\\ud800\"}",
         b"{\"ttl\":\"\\ud800\\u0041\"}",

@@ -142,6 +142,7 @@ fn refusals_name_the_field_and_never_the_password() {
         ),
         ("redis://h", "redis://:hunter2@h?a=b", "use FIELD=VALUE"),
         ("redis://h", "lease.ttl", "use FIELD=VALUE"),
+        ("redis://h", "keys.prefix=", "keys.prefix is empty"),
         (
             "redis://h",
             "lease.tll=1s",

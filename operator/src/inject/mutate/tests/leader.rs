@@ -10,7 +10,7 @@ fn pod_with_leader(leader: &str) -> Value {
 
 #[test]
 fn the_sidecar_gets_the_key_literally() {
-    let mut pod = pod_with_leader(" leases/web/$(POD_NAME) ");
+    let mut pod = pod_with_leader("\u{feff} leases /web/$(POD_NAME) \u{200b}");
     review_and_patch(&mut pod);
 
     let variables = pod["spec"]["initContainers"][0]["env"].as_array().unwrap();
@@ -26,6 +26,11 @@ fn a_key_that_cannot_elect_a_leader_is_refused() {
             "the slash between the policy and the key is missing",
         ),
         ("-/leader", "the policy name is invalid"),
+        ("leases/ leader", "a segment of the key starts with a space"),
+        (
+            "leases/web\u{200b}/leader",
+            "ends with the invisible character U+200B",
+        ),
         ("leases/", "the key is invalid"),
         ("leases/a/../b", "the key is invalid"),
         ("payments/leader", "is not listed in pawl.dev/policies"),
