@@ -66,6 +66,7 @@ mod macos;
 mod nesting;
 mod occurrence;
 mod options;
+mod pipeline;
 mod signals;
 mod stream;
 mod supervise;

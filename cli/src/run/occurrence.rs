@@ -2,13 +2,17 @@
 
 use std::{env, fs, io::ErrorKind, path::PathBuf};
 
-use jiff::tz::TimeZone;
-use pawl_lock::Occurrence;
+use jiff::{SignedDuration, tz::TimeZone};
+use pawl_lock::{Occurrence, invisible::StrayCharacter};
 
 use crate::{clock, error::CliError, sidecar::unless_empty};
 
 const SYSTEM_ZONE_FILE: &str = "/etc/localtime";
 const DEFAULT_ZONE_DIRECTORY: &str = "/usr/share/zoneinfo";
+
+/// How early a period begins, so that a job counts for the period that it was scheduled for,
+/// although its scheduler's clock is ahead.
+const EARLY_START: SignedDuration = SignedDuration::from_secs(10);
 
 /// The value of `--once-per`.
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -34,7 +38,11 @@ impl Period {
             Self::Month => (local_time_zone()?, "%Y-%m"),
         };
 
-        let name = clock::wall_time().to_zoned(zone).strftime(format);
+        let now = match self {
+            Self::Minute => clock::wall_time(),
+            _ => clock::wall_time() + EARLY_START,
+        };
+        let name = now.to_zoned(zone).strftime(format);
         Ok(Occurrence::try_new(&name.to_string()).expect("a date is short and printable"))
     }
 }
@@ -44,6 +52,8 @@ impl Period {
 pub(super) fn parse_name(name: &str) -> Result<Occurrence, String> {
     if name.trim().is_empty() {
         return Err("it is empty; check for an unset variable".into());
+    } else if let Some(stray) = StrayCharacter::find(name) {
+        return Err(format!("it {stray}; remove that"));
     } else if name.contains('$') {
         return Err(
             "it contains `$`, so a variable was not expanded; Kubernetes expands only \

@@ -3,7 +3,7 @@
 use std::{env, ffi::OsString, fmt::Display, io, os::fd::AsFd, process, time::Duration};
 
 use clap::ArgGroup;
-use pawl_lock::{Key, Occurrence, Owner, permit::PermitCount};
+use pawl_lock::{Key, Occurrence, Owner, invisible::StrayCharacter, permit::PermitCount};
 use rustix::{
     process::{Signal, getuid},
     system::uname,
@@ -104,7 +104,7 @@ pub(crate) struct RunOptions {
     )]
     line: Option<OsString>,
     /// The key to lock
-    #[arg(value_parser = Key::try_new)]
+    #[arg(value_parser = parse_key)]
     pub(super) key: Key,
     /// The command and its arguments. Its environment includes PAWL_FENCING_TOKEN, PAWL_KEY and,
     /// if they apply, PAWL_OCCURRENCE and PAWL_PERMIT
@@ -118,12 +118,29 @@ pub(crate) struct RunOptions {
     pub(super) sidecar: SidecarOptions,
 }
 
+/// Parses the key. An invisible character at its start or end would silently select another lock.
+fn parse_key(text: &str) -> Result<Key, String> {
+    match StrayCharacter::find(text) {
+        Some(stray) => Err(format!("it {stray}; remove that")),
+        None => Key::try_new(text).map_err(|error| error.to_string()),
+    }
+}
+
 impl RunOptions {
     /// Derives the occurrence from `--once-per`. This happens only at the start, so a caller that
-    /// waits past midnight keeps its occurrence.
+    /// waits past midnight keeps its occurrence. Fails if a run could be marked although it failed.
     pub(super) fn resolve_occurrence(&mut self) -> Result<(), CliError> {
         if let Some(period) = self.once_per {
             self.occurrence = Some(period.current()?);
+        }
+
+        let line = self.line.as_deref().unwrap_or_default().to_string_lossy();
+        if self.occurrence.is_some() && super::pipeline::has_pipeline(&line) {
+            return Err(CliError::Usage(format!(
+                "/bin/sh ignores a failure inside a pipeline, so the run would be marked as done; \
+                 replace -c with: -- bash -eo pipefail -c '{}'",
+                line.replace('\'', r"'\''")
+            )));
         }
         Ok(())
     }

@@ -18,6 +18,22 @@ fn invalid_usage_exits_with_64_and_names_the_cause() {
         ("-n -w 1 -- env touch ran", "the key is missing before `--`"),
         ("k --unknown touch ran", "unexpected argument"),
         ("a/../b -- touch ran", "the segment at offset 2"),
+        (
+            "k\u{a0} -- touch ran",
+            "ends with the invisible character U+00A0",
+        ),
+        (
+            "--once-for \u{feff}a k -- touch ran",
+            "starts with a byte order mark",
+        ),
+        (
+            "--policy p\r k -- touch ran",
+            "argument 3 ends with a carriage return",
+        ),
+        (
+            "--once-for a k -c false|touch\tran",
+            "-- bash -eo pipefail -c 'false|touch\tran'",
+        ),
         ("a\tb -- touch ran", "control character"),
         (&format!("{long_key} -- touch ran"), "at most 253"),
         ("-w 100000h k -- touch ran", "up to 4166d"),

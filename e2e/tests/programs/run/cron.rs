@@ -95,6 +95,11 @@ fn minutes_and_hours_are_in_utc_and_longer_periods_follow_the_local_date() {
         ("2027-02-01T03:07:02Z", "day", "2027-01-31\n"),
         ("2027-02-01T03:07:02Z", "week", "2027-W04\n"),
         ("2027-02-01T03:07:02Z", "month", "2027-01\n"),
+        // A period begins 10 s early, except for a minute.
+        ("2027-02-02T04:59:52Z", "day", "2027-02-02\n"),
+        ("2027-02-04T04:59:30Z", "day", "2027-02-03\n"),
+        ("2027-02-02T04:59:52Z", "hour", "2027-02-02T05Z\n"),
+        ("2027-02-02T04:59:50Z", "minute", "2027-02-02T04:59Z\n"),
         ("2027-01-02T12:00:00Z", "week", "2026-W53\n"),
     ] {
         let output = start_job_at(&fixture, time, "TZ=EST5", period).assert_exit(0);
