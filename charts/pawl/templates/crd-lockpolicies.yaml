@@ -52,7 +52,7 @@ spec:
     name: v1alpha1
     schema:
       openAPIV3Schema:
-        description: 'A LockPolicy configures locking for the pods that reference it: which backend stores the locks, how long leases last, how callers queue and which keys they may lock.'
+        description: "A LockPolicy configures locking for the pods that reference it: which backend stores the locks, how long leases last, how callers queue and which keys they may lock."
         properties:
           spec:
             description: Which backend stores the locks, how long leases last, and which keys may be locked.
@@ -78,7 +78,7 @@ spec:
                     type: string
                   order:
                     default: Fifo
-                    description: 'Which waiter gets the key next. Fifo is first come, first served, across all pods. Any is the fastest: waiters in the pod that holds the key may overtake others, up to 16 times in a row. redlock has no queue across its nodes and requires Any. Default Fifo.'
+                    description: "Which waiter gets the key next. Fifo is first come, first served, across all pods. Any is the fastest: waiters in the pod that holds the key may overtake others, up to 16 times in a row. redlock has no queue across its nodes and requires Any. Default Fifo."
                     enum:
                     - Fifo
                     - Any
@@ -124,11 +124,11 @@ spec:
                     - fieldPath: .initial
                       message: must be between 1ms and 1m
                       reason: FieldValueInvalid
-                      rule: '!has(self.initial) || (duration(self.initial) >= duration(''1ms'') && duration(self.initial) <= duration(''1m''))'
+                      rule: "!has(self.initial) || (duration(self.initial) >= duration('1ms') && duration(self.initial) <= duration('1m'))"
                     - fieldPath: .max
                       message: must be between 1ms and 1m
                       reason: FieldValueInvalid
-                      rule: '!has(self.max) || (duration(self.max) >= duration(''1ms'') && duration(self.max) <= duration(''1m''))'
+                      rule: "!has(self.max) || (duration(self.max) >= duration('1ms') && duration(self.max) <= duration('1m'))"
                     - fieldPath: .initial
                       message: must not be longer than retry.max
                       reason: FieldValueInvalid
@@ -145,11 +145,11 @@ spec:
                 - fieldPath: .wait
                   message: must be between 0s and 1h
                   reason: FieldValueInvalid
-                  rule: '!has(self.wait) || (duration(self.wait) >= duration(''0s'') && duration(self.wait) <= duration(''1h''))'
+                  rule: "!has(self.wait) || (duration(self.wait) >= duration('0s') && duration(self.wait) <= duration('1h'))"
                 - fieldPath: .maxWait
                   message: must be between 0s and 1h
                   reason: FieldValueInvalid
-                  rule: '!has(self.maxWait) || (duration(self.maxWait) >= duration(''0s'') && duration(self.maxWait) <= duration(''1h''))'
+                  rule: "!has(self.maxWait) || (duration(self.maxWait) >= duration('0s') && duration(self.maxWait) <= duration('1h'))"
                 - fieldPath: .wait
                   message: must not be longer than acquire.maxWait
                   reason: FieldValueInvalid
@@ -158,7 +158,7 @@ spec:
                 description: The backend that stores the locks. Exactly one field must be set.
                 properties:
                   bucket:
-                    description: 'A bucket in S3, Google Cloud Storage or Azure, so there is no server to run. Class Safe. Suited to coarse-grained locks: it requires a lease.ttl of at least 5s, and waiters poll.'
+                    description: "A bucket in S3, Google Cloud Storage or Azure, so there is no server to run. Class Safe. Suited to coarse-grained locks: it requires a lease.ttl of at least 5s, and waiters poll."
                     properties:
                       checksum:
                         description: Checksum to send with each write, for an S3 bucket that requires one, such as a bucket with Object Lock. If unset, none is sent, because some servers reject it.
@@ -262,7 +262,7 @@ spec:
                             type: string
                         type: object
                       url:
-                        description: 'The bucket and an optional path prefix: s3://bucket/prefix, gs://bucket/prefix or az://container/prefix. Up to 512 characters.'
+                        description: "The bucket and an optional path prefix: s3://bucket/prefix, gs://bucket/prefix or az://container/prefix. Up to 512 characters."
                         maxLength: 512
                         minLength: 1
                         type: string
@@ -273,15 +273,15 @@ spec:
                     - fieldPath: .endpoint
                       message: must be http://host:port or https://host:port
                       reason: FieldValueInvalid
-                      rule: '!has(self.endpoint) || self.endpoint.matches(''^https?://(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?[.]?|\\[[0-9A-Fa-f:]{2,39}\\])(:([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5]))?(/[A-Za-z0-9_-]+)*$'')'
+                      rule: "!has(self.endpoint) || self.endpoint.matches('^https?://(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?[.]?|\\\\[[0-9A-Fa-f:]{2,39}\\\\])(:([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5]))?(/[A-Za-z0-9_-]+)*$')"
                     - fieldPath: .endpoint
-                      message: 'must not contain a password: move it to the Secret named by credentialsSecretRef'
+                      message: "must not contain a password: move it to the Secret named by credentialsSecretRef"
                       reason: FieldValueForbidden
-                      rule: '!has(self.endpoint) || !self.endpoint.matches(''^[a-z]+://[^/@]*:[^/@]*@'')'
+                      rule: "!has(self.endpoint) || !self.endpoint.matches('^[a-z]+://[^/@]*:[^/@]*@')"
                     - fieldPath: .endpoint
                       message: must not be a link-local address or a metadata service
                       reason: FieldValueForbidden
-                      rule: '!has(self.endpoint) || !self.endpoint.matches(''(?i)^([a-z]+://([^/@]*@)?([^/@]*,)?)?(169[.]254[.]|100[.]100[.]100[.]200([,:/]|$)|metadata[.]goog|instance-data[.]ec2[.]internal|\\[fe[89ab][0-9a-f]:|\\[fd00:ec2:|\\[64:ff9b:|\\[[0:]*:ffff:|\\[[0:]*:a9fe:)'')'
+                      rule: "!has(self.endpoint) || !self.endpoint.matches('(?i)^([a-z]+://([^/@]*@)?([^/@]*,)?)?(169[.]254[.]|100[.]100[.]100[.]200([,:/]|$)|metadata[.]goog|instance-data[.]ec2[.]internal|\\\\[fe[89ab][0-9a-f]:|\\\\[fd00:ec2:|\\\\[64:ff9b:|\\\\[[0:]*:ffff:|\\\\[[0:]*:a9fe:)')"
                     - fieldPath: .url
                       message: must be s3://bucket/prefix, gs://bucket/prefix or az://container/prefix
                       reason: FieldValueInvalid
@@ -289,23 +289,23 @@ spec:
                     - fieldPath: .endpoint
                       message: is required with az://, for example https://account.blob.core.windows.net
                       reason: FieldValueInvalid
-                      rule: '!self.url.startsWith(''az://'') || has(self.endpoint)'
+                      rule: "!self.url.startsWith('az://') || has(self.endpoint)"
                     - fieldPath: .tls
                       message: requires an https:// endpoint
                       reason: FieldValueForbidden
-                      rule: '!has(self.tls) || !has(self.endpoint) || self.endpoint.startsWith(''https://'')'
+                      rule: "!has(self.tls) || !has(self.endpoint) || self.endpoint.startsWith('https://')"
                     - fieldPath: .serverSideEncryption
                       message: requires an s3:// URL
                       reason: FieldValueForbidden
-                      rule: '!has(self.serverSideEncryption) || self.url.startsWith(''s3://'')'
+                      rule: "!has(self.serverSideEncryption) || self.url.startsWith('s3://')"
                     - fieldPath: .checksum
                       message: requires an s3:// URL
                       reason: FieldValueForbidden
-                      rule: '!has(self.checksum) || self.url.startsWith(''s3://'')'
+                      rule: "!has(self.checksum) || self.url.startsWith('s3://')"
                     - fieldPath: .kmsKeyId
-                      message: 'requires serverSideEncryption: aws:kms or aws:kms:dsse'
+                      message: "requires serverSideEncryption: aws:kms or aws:kms:dsse"
                       reason: FieldValueForbidden
-                      rule: '!has(self.kmsKeyId) || !(!has(self.serverSideEncryption) || self.serverSideEncryption == ''AES256'')'
+                      rule: "!has(self.kmsKeyId) || !(!has(self.serverSideEncryption) || self.serverSideEncryption == 'AES256')"
                   etcd:
                     description: etcd 3.4 or newer. Class Safe. Requires a lease.ttl of at least 1s, because each renewal waits until a majority of the members has written it to disk.
                     properties:
@@ -340,7 +340,7 @@ spec:
                         - name
                         type: object
                       endpoints:
-                        description: 'Client URLs of the members of one cluster: http://host:port, or https://host:port for TLS. The port defaults to 2379. 1 to 9 distinct URLs of up to 512 characters each.'
+                        description: "Client URLs of the members of one cluster: http://host:port, or https://host:port for TLS. The port defaults to 2379. 1 to 9 distinct URLs of up to 512 characters each."
                         items:
                           maxLength: 512
                           minLength: 1
@@ -399,7 +399,7 @@ spec:
                       reason: FieldValueInvalid
                       rule: self.endpoints.all(x, x.matches('^https?://(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?[.]?|\\[[0-9A-Fa-f:]{2,39}\\])(:([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5]))?$'))
                     - fieldPath: .endpoints
-                      message: 'must not contain a password: move it to the Secret named by credentialsSecretRef'
+                      message: "must not contain a password: move it to the Secret named by credentialsSecretRef"
                       reason: FieldValueForbidden
                       rule: self.endpoints.all(x, !x.matches('^[a-z]+://[^/@]*:[^/@]*@'))
                     - fieldPath: .endpoints
@@ -413,12 +413,12 @@ spec:
                     - fieldPath: .tls
                       message: requires https:// endpoints
                       reason: FieldValueForbidden
-                      rule: '!has(self.tls) || self.endpoints.all(x, x.startsWith(''https://''))'
+                      rule: "!has(self.tls) || self.endpoints.all(x, x.startsWith('https://'))"
                   kubernetes:
-                    description: 'Lease objects (coordination.k8s.io/v1) in the policy''s namespace, so no additional server is needed. Class Safe. Suited to coarse-grained locks: it requires a lease.ttl of at least 5s, so that renewals do not overload the API server.'
+                    description: "Lease objects (coordination.k8s.io/v1) in the policy's namespace, so no additional server is needed. Class Safe. Suited to coarse-grained locks: it requires a lease.ttl of at least 5s, so that renewals do not overload the API server."
                     type: object
                   memory:
-                    description: 'Each sidecar''s own memory, for development and tests. Class Local: a lock excludes only other callers of the same sidecar.'
+                    description: "Each sidecar's own memory, for development and tests. Class Local: a lock excludes only other callers of the same sidecar."
                     type: object
                   postgres:
                     description: A PostgreSQL database. Class Safe.
@@ -524,7 +524,7 @@ spec:
                         type: array
                         x-kubernetes-list-type: set
                       url:
-                        description: 'The server and database: postgres://host:port/database. The port defaults to 5432. The URL may contain a user name, but no password: put that in the Secret. It may list up to 8 servers of one cluster, as in postgres://a:5432,b:5432/database. The sidecar then uses the primary, and refuses servers that do not form one cluster. ?sslmode=require, verify-ca and verify-full all enable TLS and verify the server''s certificate and name, but verify-ca with tls.caSecretRef accepts any name. ?sslmode=disable changes nothing. For a Unix socket on the sidecar''s machine, use postgres:///database?host=/run/postgresql. Other parameters are not allowed. Up to 512 characters.'
+                        description: "The server and database: postgres://host:port/database. The port defaults to 5432. The URL may contain a user name, but no password: put that in the Secret. It may list up to 8 servers of one cluster, as in postgres://a:5432,b:5432/database. The sidecar then uses the primary, and refuses servers that do not form one cluster. ?sslmode=require, verify-ca and verify-full all enable TLS and verify the server's certificate and name, but verify-ca with tls.caSecretRef accepts any name. ?sslmode=disable changes nothing. For a Unix socket on the sidecar's machine, use postgres:///database?host=/run/postgresql. Other parameters are not allowed. Up to 512 characters."
                         maxLength: 512
                         minLength: 1
                         type: string
@@ -537,27 +537,27 @@ spec:
                       reason: FieldValueInvalid
                       rule: self.url.matches('^postgres(ql)?://([^/?#@ ]*@)?(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?[.]?|\\[[0-9A-Fa-f:]{2,39}\\])(:([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5]))?(,(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?[.]?|\\[[0-9A-Fa-f:]{2,39}\\])(:([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5]))?){0,7}/[A-Za-z0-9_.-]{1,63}([?]sslmode=(disable|require|verify-ca|verify-full))?$|^postgres(ql)?://([^/?#@ ]*@)?/[A-Za-z0-9_.-]{1,63}[?]host=/[A-Za-z0-9_.:/-]{1,90}(&port=[1-9][0-9]{0,4})?$')
                     - fieldPath: .url
-                      message: 'must not contain a password: move it to the Secret named by credentialsSecretRef'
+                      message: "must not contain a password: move it to the Secret named by credentialsSecretRef"
                       reason: FieldValueForbidden
-                      rule: '!self.url.matches(''^[a-z]+://[^/@]*:[^/@]*@'')'
+                      rule: "!self.url.matches('^[a-z]+://[^/@]*:[^/@]*@')"
                     - fieldPath: .url
                       message: must not be a link-local address or a metadata service
                       reason: FieldValueForbidden
-                      rule: '!self.url.matches(''(?i)^([a-z]+://([^/@]*@)?([^/@]*,)?)?(169[.]254[.]|100[.]100[.]100[.]200([,:/]|$)|metadata[.]goog|instance-data[.]ec2[.]internal|\\[fe[89ab][0-9a-f]:|\\[fd00:ec2:|\\[64:ff9b:|\\[[0:]*:ffff:|\\[[0:]*:a9fe:)'')'
+                      rule: "!self.url.matches('(?i)^([a-z]+://([^/@]*@)?([^/@]*,)?)?(169[.]254[.]|100[.]100[.]100[.]200([,:/]|$)|metadata[.]goog|instance-data[.]ec2[.]internal|\\\\[fe[89ab][0-9a-f]:|\\\\[fd00:ec2:|\\\\[64:ff9b:|\\\\[[0:]*:ffff:|\\\\[[0:]*:a9fe:)')"
                     - fieldPath: .tls
                       message: must not be set for a Unix socket, which is local and does not use TLS
                       reason: FieldValueForbidden
-                      rule: '!has(self.tls) || !self.url.contains(''?host=/'')'
+                      rule: "!has(self.tls) || !self.url.contains('?host=/')"
                     - fieldPath: .tls
-                      message: 'contradicts sslmode=disable in the URL: remove one of them'
+                      message: "contradicts sslmode=disable in the URL: remove one of them"
                       reason: FieldValueForbidden
-                      rule: '!has(self.tls) || !self.url.contains(''?sslmode=disable'')'
+                      rule: "!has(self.tls) || !self.url.contains('?sslmode=disable')"
                     - fieldPath: .schema
                       message: must not start with pg_, which is reserved by PostgreSQL
                       reason: FieldValueForbidden
-                      rule: '!self.schema.startsWith(''pg_'')'
+                      rule: "!self.schema.startsWith('pg_')"
                   redis:
-                    description: 'One Redis or Valkey deployment. Class BestEffort: a failover can lose a lock, so it is safe only if the protected resource checks fencing tokens.'
+                    description: "One Redis or Valkey deployment. Class BestEffort: a failover can lose a lock, so it is safe only if the protected resource checks fencing tokens."
                     properties:
                       cluster:
                         description: A Redis Cluster. Each lock is stored on one of its nodes.
@@ -581,7 +581,7 @@ spec:
                           reason: FieldValueInvalid
                           rule: self.nodes.all(x, x.matches('^(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?[.]?|\\[[0-9A-Fa-f:]{2,39}\\]):([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])$'))
                         - fieldPath: .nodes
-                          message: 'must not contain a password: move it to the Secret named by credentialsSecretRef'
+                          message: "must not contain a password: move it to the Secret named by credentialsSecretRef"
                           reason: FieldValueForbidden
                           rule: self.nodes.all(x, !x.matches('^[a-z]+://[^/@]*:[^/@]*@'))
                         - fieldPath: .nodes
@@ -697,7 +697,7 @@ spec:
                           reason: FieldValueInvalid
                           rule: self.nodes.all(x, x.matches('^(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?[.]?|\\[[0-9A-Fa-f:]{2,39}\\]):([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])$'))
                         - fieldPath: .nodes
-                          message: 'must not contain a password: move it to the Secret named by credentialsSecretRef'
+                          message: "must not contain a password: move it to the Secret named by credentialsSecretRef"
                           reason: FieldValueForbidden
                           rule: self.nodes.all(x, !x.matches('^[a-z]+://[^/@]*:[^/@]*@'))
                         - fieldPath: .nodes
@@ -751,7 +751,7 @@ spec:
                         - CA
                         type: string
                       url:
-                        description: 'A standalone server: redis://host:port/database, or rediss:// for TLS. The port defaults to 6379 and the database to 0. The URL may contain a user name, but no password: put that in the Secret. For a Unix socket on the sidecar''s machine, use unix:///run/redis/redis.sock, and append ?db=number to select another database. Up to 512 characters.'
+                        description: "A standalone server: redis://host:port/database, or rediss:// for TLS. The port defaults to 6379 and the database to 0. The URL may contain a user name, but no password: put that in the Secret. For a Unix socket on the sidecar's machine, use unix:///run/redis/redis.sock, and append ?db=number to select another database. Up to 512 characters."
                         maxLength: 512
                         minLength: 1
                         type: string
@@ -766,29 +766,29 @@ spec:
                     x-kubernetes-validations:
                     - message: must have exactly one of url, sentinel, cluster
                       reason: FieldValueInvalid
-                      rule: '(has(self.url) ? 1 : 0) + (has(self.sentinel) ? 1 : 0) + (has(self.cluster) ? 1 : 0) == 1'
+                      rule: "(has(self.url) ? 1 : 0) + (has(self.sentinel) ? 1 : 0) + (has(self.cluster) ? 1 : 0) == 1"
                     - fieldPath: .url
                       message: must be redis://host:port/database, rediss://host:port/database or unix:///path/to/redis.sock
                       reason: FieldValueInvalid
-                      rule: '!has(self.url) || self.url.matches(''^rediss?://([^/?#@ ]*@)?(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?[.]?|\\[[0-9A-Fa-f:]{2,39}\\])(:([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5]))?(/[0-9]{0,5})?$|^unix:///[A-Za-z0-9_./-]{1,106}([?]db=[0-9]{1,5})?$'')'
+                      rule: "!has(self.url) || self.url.matches('^rediss?://([^/?#@ ]*@)?(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?[.]?|\\\\[[0-9A-Fa-f:]{2,39}\\\\])(:([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5]))?(/[0-9]{0,5})?$|^unix:///[A-Za-z0-9_./-]{1,106}([?]db=[0-9]{1,5})?$')"
                     - fieldPath: .url
-                      message: 'must not contain a password: move it to the Secret named by credentialsSecretRef'
+                      message: "must not contain a password: move it to the Secret named by credentialsSecretRef"
                       reason: FieldValueForbidden
-                      rule: '!has(self.url) || !self.url.matches(''^[a-z]+://[^/@]*:[^/@]*@'')'
+                      rule: "!has(self.url) || !self.url.matches('^[a-z]+://[^/@]*:[^/@]*@')"
                     - fieldPath: .url
                       message: must not be a link-local address or a metadata service
                       reason: FieldValueForbidden
-                      rule: '!has(self.url) || !self.url.matches(''(?i)^([a-z]+://([^/@]*@)?([^/@]*,)?)?(169[.]254[.]|100[.]100[.]100[.]200([,:/]|$)|metadata[.]goog|instance-data[.]ec2[.]internal|\\[fe[89ab][0-9a-f]:|\\[fd00:ec2:|\\[64:ff9b:|\\[[0:]*:ffff:|\\[[0:]*:a9fe:)'')'
+                      rule: "!has(self.url) || !self.url.matches('(?i)^([a-z]+://([^/@]*@)?([^/@]*,)?)?(169[.]254[.]|100[.]100[.]100[.]200([,:/]|$)|metadata[.]goog|instance-data[.]ec2[.]internal|\\\\[fe[89ab][0-9a-f]:|\\\\[fd00:ec2:|\\\\[64:ff9b:|\\\\[[0:]*:ffff:|\\\\[[0:]*:a9fe:)')"
                     - fieldPath: .tls
                       message: requires a rediss:// URL, and is not supported with a Unix socket
                       reason: FieldValueForbidden
-                      rule: '!has(self.tls) || !has(self.url) || self.url.startsWith(''rediss://'')'
+                      rule: "!has(self.tls) || !has(self.url) || self.url.startsWith('rediss://')"
                     - fieldPath: .keepTokens
                       message: must be between 2h and 720h
                       reason: FieldValueInvalid
-                      rule: '!has(self.keepTokens) || (duration(self.keepTokens) >= duration(''2h'') && duration(self.keepTokens) <= duration(''720h''))'
+                      rule: "!has(self.keepTokens) || (duration(self.keepTokens) >= duration('2h') && duration(self.keepTokens) <= duration('720h'))"
                   redlock:
-                    description: 'An odd number of independent Redis servers that grant locks by majority. Class BestEffort: it is safe only if the protected resource checks fencing tokens. Requires acquire.order to be Any.'
+                    description: "An odd number of independent Redis servers that grant locks by majority. Class BestEffort: it is safe only if the protected resource checks fencing tokens. Requires acquire.order to be Any."
                     properties:
                       credentialsSecretRef:
                         description: Secret with the password, and optionally the user name, for every node. Reloaded when it changes. If unset, no password is sent.
@@ -833,12 +833,12 @@ spec:
                         pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                         type: string
                       nodes:
-                        description: 'The Redis servers. They must be independent: none may be a replica of another. An odd number of distinct servers, from 3 to 15.'
+                        description: "The Redis servers. They must be independent: none may be a replica of another. An odd number of distinct servers, from 3 to 15."
                         items:
                           description: One of the independent Redis servers.
                           properties:
                             url:
-                              description: 'URL of the server: redis://host:port/database, or rediss:// for TLS. It must include the port and must not include a user name, so that the same server cannot be counted twice. The database defaults to 0. Up to 512 characters.'
+                              description: "URL of the server: redis://host:port/database, or rediss:// for TLS. It must include the port and must not include a user name, so that the same server cannot be counted twice. The database defaults to 0. Up to 512 characters."
                               maxLength: 512
                               minLength: 1
                               type: string
@@ -899,7 +899,7 @@ spec:
                       reason: FieldValueInvalid
                       rule: size(self.nodes) % 2 == 1
                     - fieldPath: .nodes
-                      message: 'must be different servers: the same host and port must not appear twice, even with different databases'
+                      message: "must be different servers: the same host and port must not appear twice, even with different databases"
                       reason: FieldValueInvalid
                       rule: self.nodes.all(x, !x.url.contains('//') || self.nodes.exists_one(y, y.url.contains('//') && y.url.lowerAscii().replace('.:', ':').split('/')[2] == x.url.lowerAscii().replace('.:', ':').split('/')[2]))
                     - fieldPath: .nodes
@@ -907,7 +907,7 @@ spec:
                       reason: FieldValueInvalid
                       rule: self.nodes.all(x, x.url.matches('^rediss?://(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?[.]?|\\[[0-9A-Fa-f:]{2,39}\\]):([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])(/[0-9]{0,5})?$'))
                     - fieldPath: .nodes
-                      message: 'must not contain a password: move it to the Secret named by credentialsSecretRef'
+                      message: "must not contain a password: move it to the Secret named by credentialsSecretRef"
                       reason: FieldValueForbidden
                       rule: self.nodes.all(x, !x.url.matches('^[a-z]+://[^/@]*:[^/@]*@'))
                     - fieldPath: .nodes
@@ -921,15 +921,15 @@ spec:
                     - fieldPath: .nodeTimeout
                       message: must be between 1ms and 10s
                       reason: FieldValueInvalid
-                      rule: '!has(self.nodeTimeout) || (duration(self.nodeTimeout) >= duration(''1ms'') && duration(self.nodeTimeout) <= duration(''10s''))'
+                      rule: "!has(self.nodeTimeout) || (duration(self.nodeTimeout) >= duration('1ms') && duration(self.nodeTimeout) <= duration('10s'))"
                     - fieldPath: .tls
                       message: requires rediss:// URLs
                       reason: FieldValueForbidden
-                      rule: '!has(self.tls) || self.nodes.all(x, x.url.startsWith(''rediss://''))'
+                      rule: "!has(self.tls) || self.nodes.all(x, x.url.startsWith('rediss://'))"
                     - fieldPath: .keepTokens
                       message: must be between 2h and 720h
                       reason: FieldValueInvalid
-                      rule: '!has(self.keepTokens) || (duration(self.keepTokens) >= duration(''2h'') && duration(self.keepTokens) <= duration(''720h''))'
+                      rule: "!has(self.keepTokens) || (duration(self.keepTokens) >= duration('2h') && duration(self.keepTokens) <= duration('720h'))"
                   zookeeper:
                     description: ZooKeeper 3.5 or newer. Class Safe. Requires a lease.ttl of at least 1s.
                     properties:
@@ -1030,7 +1030,7 @@ spec:
                       reason: FieldValueInvalid
                       rule: self.servers.all(x, x.matches('^(((25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])[.]){3}(25[0-5]|2[0-4][0-9]|1[0-9][0-9]|[1-9]?[0-9])|([A-Za-z0-9_]([A-Za-z0-9_-]*[A-Za-z0-9_])?[.])*[A-Za-z]([A-Za-z0-9_-]*[A-Za-z0-9])?[.]?|\\[[0-9A-Fa-f:]{2,39}\\]):([1-9][0-9]{0,3}|[1-5][0-9]{4}|6[0-4][0-9]{3}|65[0-4][0-9]{2}|655[0-2][0-9]|6553[0-5])$'))
                     - fieldPath: .servers
-                      message: 'must not contain a password: move it to the Secret named by credentialsSecretRef'
+                      message: "must not contain a password: move it to the Secret named by credentialsSecretRef"
                       reason: FieldValueForbidden
                       rule: self.servers.all(x, !x.matches('^[a-z]+://[^/@]*:[^/@]*@'))
                     - fieldPath: .servers
@@ -1040,25 +1040,25 @@ spec:
                     - fieldPath: .chroot
                       message: must not contain a . or .. segment, or be under /zookeeper, which is reserved by ZooKeeper
                       reason: FieldValueInvalid
-                      rule: '!self.chroot.matches(''(/[.][.]?(/|$)|^/zookeeper(/|$))'')'
+                      rule: "!self.chroot.matches('(/[.][.]?(/|$)|^/zookeeper(/|$))')"
                 type: object
                 x-kubernetes-validations:
                 - message: must have exactly one of redis, redlock, postgres, etcd, zookeeper, kubernetes, bucket, memory
                   reason: FieldValueInvalid
-                  rule: '(has(self.redis) ? 1 : 0) + (has(self.redlock) ? 1 : 0) + (has(self.postgres) ? 1 : 0) + (has(self.etcd) ? 1 : 0) + (has(self.zookeeper) ? 1 : 0) + (has(self.kubernetes) ? 1 : 0) + (has(self.bucket) ? 1 : 0) + (has(self.memory) ? 1 : 0) == 1'
+                  rule: "(has(self.redis) ? 1 : 0) + (has(self.redlock) ? 1 : 0) + (has(self.postgres) ? 1 : 0) + (has(self.etcd) ? 1 : 0) + (has(self.zookeeper) ? 1 : 0) + (has(self.kubernetes) ? 1 : 0) + (has(self.bucket) ? 1 : 0) + (has(self.memory) ? 1 : 0) == 1"
               keys:
                 default:
                   allow:
-                  - '**'
+                  - "**"
                   maxHeld: 10000
                   maxWaiters: 10000
-                  prefix: ''
+                  prefix: ""
                 description: Which keys may be locked, and how many at a time.
                 properties:
                   allow:
                     default:
-                    - '**'
-                    description: 'Patterns of the keys that may be locked. Any other key is refused. Slashes separate segments. * matches any characters within one segment, and ** as the last segment matches one or more whole segments. For example, account/* matches account/42, and account/** also matches account/42/card. 1 to 64 patterns of 1 to 253 characters. Default: the single pattern **, which allows every key.'
+                    - "**"
+                    description: "Patterns of the keys that may be locked. Any other key is refused. Slashes separate segments. * matches any characters within one segment, and ** as the last segment matches one or more whole segments. For example, account/* matches account/42, and account/** also matches account/42/card. 1 to 64 patterns of 1 to 253 characters. Default: the single pattern **, which allows every key."
                     items:
                       maxLength: 253
                       minLength: 1
@@ -1082,7 +1082,7 @@ spec:
                     minimum: 1
                     type: integer
                   prefix:
-                    default: ''
+                    default: ""
                     description: Prefix of each key's name at the backend. Policies with the same prefix share their keys and exclude each other, but only in the same server, database and schema, and on the kubernetes backend only within one namespace. Up to 63 letters, digits and characters from ._:/@-, starting with a letter, a digit or /. Default empty, which uses the policy's namespace and name, so that the keys of different policies never collide.
                     maxLength: 63
                     pattern: ^([A-Za-z0-9/][A-Za-z0-9._:/@-]*)?$
@@ -1090,7 +1090,7 @@ spec:
                 type: object
                 x-kubernetes-validations:
                 - fieldPath: .allow
-                  message: 'must be valid key patterns: no control characters, no leading or trailing /, and ** only as the last segment'
+                  message: "must be valid key patterns: no control characters, no leading or trailing /, and ** only as the last segment"
                   reason: FieldValueInvalid
                   rule: self.allow.all(x, x.matches('^([*][*]|([*]|[*]?[^*/[:cntrl:]]([*]?[^*/[:cntrl:]])*[*]?)(/+([*]|[*]?[^*/[:cntrl:]]([*]?[^*/[:cntrl:]])*[*]?))*(/+[*][*])?)$'))
                 - fieldPath: .allow
@@ -1154,7 +1154,7 @@ spec:
                     type: string
                   ttl:
                     default: 10s
-                    description: 'Time to live of a lease if the caller does not specify one. If the holder crashes, the key becomes free this long after the last renewal. 100ms to 1h, and at most maxTtl. Some backends have a higher minimum: 1s for etcd and zookeeper, 5s for kubernetes and bucket. Default 10s.'
+                    description: "Time to live of a lease if the caller does not specify one. If the holder crashes, the key becomes free this long after the last renewal. 100ms to 1h, and at most maxTtl. Some backends have a higher minimum: 1s for etcd and zookeeper, 5s for kubernetes and bucket. Default 10s."
                     maxLength: 28
                     minLength: 2
                     pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
@@ -1164,27 +1164,27 @@ spec:
                 - fieldPath: .ttl
                   message: must be between 100ms and 1h
                   reason: FieldValueInvalid
-                  rule: '!has(self.ttl) || (duration(self.ttl) >= duration(''100ms'') && duration(self.ttl) <= duration(''1h''))'
+                  rule: "!has(self.ttl) || (duration(self.ttl) >= duration('100ms') && duration(self.ttl) <= duration('1h'))"
                 - fieldPath: .maxTtl
                   message: must be between 100ms and 1h
                   reason: FieldValueInvalid
-                  rule: '!has(self.maxTtl) || (duration(self.maxTtl) >= duration(''100ms'') && duration(self.maxTtl) <= duration(''1h''))'
+                  rule: "!has(self.maxTtl) || (duration(self.maxTtl) >= duration('100ms') && duration(self.maxTtl) <= duration('1h'))"
                 - fieldPath: .maxHold
                   message: must be between 100ms and 24h
                   reason: FieldValueInvalid
-                  rule: '!has(self.maxHold) || (duration(self.maxHold) >= duration(''100ms'') && duration(self.maxHold) <= duration(''24h''))'
+                  rule: "!has(self.maxHold) || (duration(self.maxHold) >= duration('100ms') && duration(self.maxHold) <= duration('24h'))"
                 - fieldPath: .lockDelay
                   message: must be between 0s and 10m
                   reason: FieldValueInvalid
-                  rule: '!has(self.lockDelay) || (duration(self.lockDelay) >= duration(''0s'') && duration(self.lockDelay) <= duration(''10m''))'
+                  rule: "!has(self.lockDelay) || (duration(self.lockDelay) >= duration('0s') && duration(self.lockDelay) <= duration('10m'))"
                 - fieldPath: .retain
                   message: must be between 0s and 1m
                   reason: FieldValueInvalid
-                  rule: '!has(self.retain) || (duration(self.retain) >= duration(''0s'') && duration(self.retain) <= duration(''1m''))'
+                  rule: "!has(self.retain) || (duration(self.retain) >= duration('0s') && duration(self.retain) <= duration('1m'))"
                 - fieldPath: .idle
                   message: must be between 1s and 24h
                   reason: FieldValueInvalid
-                  rule: '!has(self.idle) || (duration(self.idle) >= duration(''1s'') && duration(self.idle) <= duration(''24h''))'
+                  rule: "!has(self.idle) || (duration(self.idle) >= duration('1s') && duration(self.idle) <= duration('24h'))"
                 - fieldPath: .ttl
                   message: must not be longer than lease.maxTtl
                   reason: FieldValueInvalid
@@ -1192,18 +1192,18 @@ spec:
                 - fieldPath: .maxHold
                   message: must not be shorter than lease.ttl
                   reason: FieldValueInvalid
-                  rule: '!has(self.maxHold) || duration(self.maxHold) >= duration(self.ttl)'
+                  rule: "!has(self.maxHold) || duration(self.maxHold) >= duration(self.ttl)"
                 - fieldPath: .minHold
                   message: must not be longer than lease.maxTtl
                   reason: FieldValueInvalid
-                  rule: '!has(self.minHold) || duration(self.minHold) <= duration(self.maxTtl)'
+                  rule: "!has(self.minHold) || duration(self.minHold) <= duration(self.maxTtl)"
                 - fieldPath: .idle
                   message: must not be longer than lease.maxHold, which would end the lease first
                   reason: FieldValueInvalid
-                  rule: '!has(self.idle) || !has(self.maxHold) || duration(self.idle) <= duration(self.maxHold)'
+                  rule: "!has(self.idle) || !has(self.maxHold) || duration(self.idle) <= duration(self.maxHold)"
               purpose:
                 default: Efficiency
-                description: 'What is at stake if a lock ever has two holders: Efficiency (work is done twice) or Correctness (data is corrupted). Correctness requires a backend of class Safe: postgres, etcd, zookeeper, kubernetes or bucket. Default Efficiency.'
+                description: "What is at stake if a lock ever has two holders: Efficiency (work is done twice) or Correctness (data is corrupted). Correctness requires a backend of class Safe: postgres, etcd, zookeeper, kubernetes or bucket. Default Efficiency."
                 enum:
                 - Efficiency
                 - Correctness
@@ -1278,62 +1278,62 @@ spec:
                     - fieldPath: .requests.cpu
                       message: must not exceed limits.cpu
                       reason: FieldValueInvalid
-                      rule: '!has(self.requests) || !has(self.limits) || !has(self.requests.cpu) || !has(self.limits.cpu) || quantity(string(self.requests.cpu)).compareTo(quantity(string(self.limits.cpu))) <= 0'
+                      rule: "!has(self.requests) || !has(self.limits) || !has(self.requests.cpu) || !has(self.limits.cpu) || quantity(string(self.requests.cpu)).compareTo(quantity(string(self.limits.cpu))) <= 0"
                     - fieldPath: .requests.memory
                       message: must not exceed limits.memory
                       reason: FieldValueInvalid
-                      rule: '!has(self.requests) || !has(self.limits) || !has(self.requests.memory) || !has(self.limits.memory) || quantity(string(self.requests.memory)).compareTo(quantity(string(self.limits.memory))) <= 0'
+                      rule: "!has(self.requests) || !has(self.limits) || !has(self.requests.memory) || !has(self.limits.memory) || quantity(string(self.requests.memory)).compareTo(quantity(string(self.limits.memory))) <= 0"
                     - fieldPath: .requests
                       message: ephemeral-storage must not exceed limits.ephemeral-storage
                       reason: FieldValueInvalid
-                      rule: '!has(self.requests) || !has(self.limits) || !has(self.requests.ephemeral__dash__storage) || !has(self.limits.ephemeral__dash__storage) || quantity(string(self.requests.ephemeral__dash__storage)).compareTo(quantity(string(self.limits.ephemeral__dash__storage))) <= 0'
+                      rule: "!has(self.requests) || !has(self.limits) || !has(self.requests.ephemeral__dash__storage) || !has(self.limits.ephemeral__dash__storage) || quantity(string(self.requests.ephemeral__dash__storage)).compareTo(quantity(string(self.limits.ephemeral__dash__storage))) <= 0"
                 type: object
             required:
             - backend
             type: object
             x-kubernetes-validations:
             - fieldPath: .purpose
-              message: 'Correctness requires a backend of class Safe (postgres, etcd, zookeeper, kubernetes, bucket): redis and redlock are BestEffort; use Efficiency, and check fencing tokens at the protected resource'
+              message: "Correctness requires a backend of class Safe (postgres, etcd, zookeeper, kubernetes, bucket): redis and redlock are BestEffort; use Efficiency, and check fencing tokens at the protected resource"
               reason: FieldValueForbidden
               rule: self.purpose != 'Correctness' || !(has(self.backend.redis) || has(self.backend.redlock))
             - fieldPath: .purpose
-              message: 'Correctness requires a backend of class Safe (postgres, etcd, zookeeper, kubernetes, bucket): the memory backend only excludes callers of the same sidecar'
+              message: "Correctness requires a backend of class Safe (postgres, etcd, zookeeper, kubernetes, bucket): the memory backend only excludes callers of the same sidecar"
               reason: FieldValueForbidden
               rule: self.purpose != 'Correctness' || !has(self.backend.memory)
             - fieldPath: .acquire.order
-              message: 'redlock has no queue across its nodes: set acquire.order to Any'
+              message: "redlock has no queue across its nodes: set acquire.order to Any"
               reason: FieldValueForbidden
-              rule: '!has(self.backend.redlock) || self.acquire.order != ''Fifo'''
+              rule: "!has(self.backend.redlock) || self.acquire.order != 'Fifo'"
             - fieldPath: .acquire.retry.jitter
               message: must be Full with redlock, so that callers that split the vote do not retry at the same time
               reason: FieldValueForbidden
-              rule: '!has(self.backend.redlock) || self.acquire.retry.jitter == ''Full'''
+              rule: "!has(self.backend.redlock) || self.acquire.retry.jitter == 'Full'"
             - fieldPath: .backend.redlock.nodeTimeout
               message: must be at most a fifth of lease.ttl
               reason: FieldValueInvalid
-              rule: '!has(self.backend.redlock) || !has(self.backend.redlock.nodeTimeout) || duration(self.backend.redlock.nodeTimeout) + duration(self.backend.redlock.nodeTimeout) + duration(self.backend.redlock.nodeTimeout) + duration(self.backend.redlock.nodeTimeout) + duration(self.backend.redlock.nodeTimeout) <= duration(self.lease.ttl)'
+              rule: "!has(self.backend.redlock) || !has(self.backend.redlock.nodeTimeout) || duration(self.backend.redlock.nodeTimeout) + duration(self.backend.redlock.nodeTimeout) + duration(self.backend.redlock.nodeTimeout) + duration(self.backend.redlock.nodeTimeout) + duration(self.backend.redlock.nodeTimeout) <= duration(self.lease.ttl)"
             - fieldPath: .lease.ttl
-              message: 'must be at least 1s with etcd: each renewal waits for a majority of the servers to write to disk'
+              message: "must be at least 1s with etcd: each renewal waits for a majority of the servers to write to disk"
               reason: FieldValueInvalid
-              rule: '!has(self.backend.etcd) || duration(self.lease.ttl) >= duration(''1s'')'
+              rule: "!has(self.backend.etcd) || duration(self.lease.ttl) >= duration('1s')"
             - fieldPath: .lease.ttl
-              message: 'must be at least 1s with zookeeper: each renewal waits for a majority of the servers to write to disk'
+              message: "must be at least 1s with zookeeper: each renewal waits for a majority of the servers to write to disk"
               reason: FieldValueInvalid
-              rule: '!has(self.backend.zookeeper) || duration(self.lease.ttl) >= duration(''1s'')'
+              rule: "!has(self.backend.zookeeper) || duration(self.lease.ttl) >= duration('1s')"
             - fieldPath: .lease.ttl
-              message: 'must be at least 5s with kubernetes: each renewal is a write to the API server'
+              message: "must be at least 5s with kubernetes: each renewal is a write to the API server"
               reason: FieldValueInvalid
-              rule: '!has(self.backend.kubernetes) || duration(self.lease.ttl) >= duration(''5s'')'
+              rule: "!has(self.backend.kubernetes) || duration(self.lease.ttl) >= duration('5s')"
             - fieldPath: .lease.ttl
-              message: 'must be at least 5s with bucket: a write can take a second'
+              message: "must be at least 5s with bucket: a write can take a second"
               reason: FieldValueInvalid
-              rule: '!has(self.backend.bucket) || duration(self.lease.ttl) >= duration(''5s'')'
+              rule: "!has(self.backend.bucket) || duration(self.lease.ttl) >= duration('5s')"
             - fieldPath: .backend
-              message: 'must keep the same server and schema while purpose is Correctness, because sidecars apply a change at different times, so a key could have two holders: delete and recreate the policy, and the operator will wait for the old policy''s leases to end'
+              message: "must keep the same server and schema while purpose is Correctness, because sidecars apply a change at different times, so a key could have two holders: delete and recreate the policy, and the operator will wait for the old policy's leases to end"
               reason: FieldValueForbidden
-              rule: '(self.purpose != ''Correctness'' && oldSelf.purpose != ''Correctness'') || ((has(self.backend.postgres) && has(oldSelf.backend.postgres) && self.backend.postgres.url.find(''/[A-Za-z0-9_.-]+([?].*)?$'').find(''^/[A-Za-z0-9_.-]+([?]host=.*)?'') == oldSelf.backend.postgres.url.find(''/[A-Za-z0-9_.-]+([?].*)?$'').find(''^/[A-Za-z0-9_.-]+([?]host=.*)?'') && self.backend.postgres.url.find(''[^/@]*/[A-Za-z0-9_.-]+([?].*)?$'').split(''/'')[0].split('','').exists(x, x in oldSelf.backend.postgres.url.find(''[^/@]*/[A-Za-z0-9_.-]+([?].*)?$'').split(''/'')[0].split('','')) && self.backend.postgres.schema == oldSelf.backend.postgres.schema) || (has(self.backend.etcd) && has(oldSelf.backend.etcd) && self.backend.etcd.endpoints.exists(x, oldSelf.backend.etcd.endpoints.exists(y, x.find(''[^/]+$'') == y.find(''[^/]+$'')))) || (has(self.backend.zookeeper) && has(oldSelf.backend.zookeeper) && self.backend.zookeeper.chroot == oldSelf.backend.zookeeper.chroot && self.backend.zookeeper.servers.exists(x, x in oldSelf.backend.zookeeper.servers)) || (has(self.backend.kubernetes) && has(oldSelf.backend.kubernetes)) || (has(self.backend.bucket) && has(oldSelf.backend.bucket) && (has(self.backend.bucket.url) ? self.backend.bucket.url : '''') == (has(oldSelf.backend.bucket.url) ? oldSelf.backend.bucket.url : '''') && (has(self.backend.bucket.endpoint) ? self.backend.bucket.endpoint : '''') == (has(oldSelf.backend.bucket.endpoint) ? oldSelf.backend.bucket.endpoint : '''')))'
+              rule: "(self.purpose != 'Correctness' && oldSelf.purpose != 'Correctness') || ((has(self.backend.postgres) && has(oldSelf.backend.postgres) && self.backend.postgres.url.find('/[A-Za-z0-9_.-]+([?].*)?$').find('^/[A-Za-z0-9_.-]+([?]host=.*)?') == oldSelf.backend.postgres.url.find('/[A-Za-z0-9_.-]+([?].*)?$').find('^/[A-Za-z0-9_.-]+([?]host=.*)?') && self.backend.postgres.url.find('[^/@]*/[A-Za-z0-9_.-]+([?].*)?$').split('/')[0].split(',').exists(x, x in oldSelf.backend.postgres.url.find('[^/@]*/[A-Za-z0-9_.-]+([?].*)?$').split('/')[0].split(',')) && self.backend.postgres.schema == oldSelf.backend.postgres.schema) || (has(self.backend.etcd) && has(oldSelf.backend.etcd) && self.backend.etcd.endpoints.exists(x, oldSelf.backend.etcd.endpoints.exists(y, x.find('[^/]+$') == y.find('[^/]+$')))) || (has(self.backend.zookeeper) && has(oldSelf.backend.zookeeper) && self.backend.zookeeper.chroot == oldSelf.backend.zookeeper.chroot && self.backend.zookeeper.servers.exists(x, x in oldSelf.backend.zookeeper.servers)) || (has(self.backend.kubernetes) && has(oldSelf.backend.kubernetes)) || (has(self.backend.bucket) && has(oldSelf.backend.bucket) && (has(self.backend.bucket.url) ? self.backend.bucket.url : '') == (has(oldSelf.backend.bucket.url) ? oldSelf.backend.bucket.url : '') && (has(self.backend.bucket.endpoint) ? self.backend.bucket.endpoint : '') == (has(oldSelf.backend.bucket.endpoint) ? oldSelf.backend.bucket.endpoint : '')))"
             - fieldPath: .keys.prefix
-              message: 'is immutable while purpose is Correctness, because sidecars apply a change at different times, so a key could have two holders: delete and recreate the policy, and the operator will wait for the old policy''s leases to end'
+              message: "is immutable while purpose is Correctness, because sidecars apply a change at different times, so a key could have two holders: delete and recreate the policy, and the operator will wait for the old policy's leases to end"
               reason: FieldValueForbidden
               rule: (self.purpose != 'Correctness' && oldSelf.purpose != 'Correctness') || (self.keys.prefix == oldSelf.keys.prefix)
           status:
@@ -1343,7 +1343,7 @@ spec:
             nullable: true
             properties:
               backend:
-                description: 'The configured backend: redis, redlock, postgres, etcd, zookeeper, kubernetes, bucket or memory. Displayed in the BACKEND column.'
+                description: "The configured backend: redis, redlock, postgres, etcd, zookeeper, kubernetes, bucket or memory. Displayed in the BACKEND column."
                 maxLength: 16
                 minLength: 1
                 type: string
@@ -1373,8 +1373,8 @@ spec:
                     status:
                       description: True, False or Unknown.
                       enum:
-                      - 'True'
-                      - 'False'
+                      - "True"
+                      - "False"
                       - Unknown
                       type: string
                     type:
