@@ -2,8 +2,9 @@
  * Finds the runs of node-cron's background tasks whose end node-cron will never report.
  *
  * Such a task has a process of its own, which may die, or give up its wait for the coordinator.
- * node-cron tells its coordinator neither, so this module reads the messages of those processes. If
- * their format changes, a dead run keeps its key, but no live run loses it.
+ * node-cron also kills it after the task's last run, often before it has completed that run. The
+ * coordinator is told none of this, so this module reads the messages of those processes. If their
+ * format changes, a dead run keeps its key, but no live run loses it.
  */
 
 import type { ChildProcess } from "node:child_process";
@@ -15,7 +16,7 @@ interface DaemonMessage {
   type?: string;
   key?: string;
   event?: string;
-  context?: { date?: string };
+  context?: { date?: string; execution?: { reason?: string } };
 }
 
 /** The runs that node-cron is about to pass to a coordinator, by their keys. */
@@ -52,8 +53,12 @@ export function takeBackgroundRun(key: string): AbortSignal | undefined {
 
 function watchDaemon(child: ChildProcess): void {
   const runs = new Map<string, AbortController>();
+  /** The runs whose task has returned or thrown, but which the process has not completed yet. */
+  const ended = new Set<string>();
+  const findRuns = (date?: string) => runs.keys().filter((key) => key.endsWith(`:${date}`));
   const forget = (key: string) => {
     runs.delete(key);
+    ended.delete(key);
     announced.delete(key);
   };
   const abandon = (key: string) => {
@@ -70,11 +75,23 @@ function watchDaemon(child: ChildProcess): void {
     } else if (type === "coordinator:complete") {
       forget(key);
     } else if (event === "execution:skipped") {
-      const skipped = runs.keys().filter((runKey) => runKey.endsWith(`:${context?.date}`));
-      skipped.forEach(abandon);
+      findRuns(context?.date).forEach(abandon);
+    } else if (event === "execution:finished" || event === "execution:failed") {
+      // A manual `execute()` has the current time as its date, which may be that of a run.
+      if (context?.execution?.reason === "scheduled") {
+        for (const runKey of findRuns(context.date)) {
+          ended.add(runKey);
+        }
+      }
     }
   });
 
   // Unlike `exit`, this event comes after the last message.
-  child.once("close", () => runs.keys().forEach(abandon));
+  child.once("close", () => {
+    // With the missing message, node-cron calls `onComplete` and logs its error as usual.
+    for (const key of ended) {
+      child.emit("message", { type: "coordinator:complete", key });
+    }
+    runs.keys().forEach(abandon);
+  });
 }

@@ -15,6 +15,7 @@ import { startSidecar, temporaryDirectory, waitUntil } from "../sidecar.ts";
 
 const REPLICA = fileURLToPath(new URL("cron-replica.ts", import.meta.url));
 const BACKGROUND_TASK = fileURLToPath(new URL("background-task.ts", import.meta.url));
+const ENDING_TASK = fileURLToPath(new URL("ending-task.ts", import.meta.url));
 const DATE = new Date("2027-01-31T03:00:00Z");
 const RUN = `backup:${DATE.toISOString()}`;
 
@@ -138,6 +139,24 @@ for (const signal of ["SIGKILL", "SIGTERM"]) {
     await assert.rejects(repeat(0), { name: "HeldError" }).finally(() => process.kill(pid, signal));
 
     assert.equal((await repeat(10_000)).ran, true);
+  });
+}
+
+for (const outcome of ["finished", "failed"] as const) {
+  test(`a background task's last run is marked when it has ${outcome}`, async (t) => {
+    const client = new Client({ sidecar: new MemorySidecar() });
+    const runCoordinator = new PawlCoordinator(client);
+    process.env.OUTCOME = outcome;
+
+    const options = { name: "backup", distributed: true, maxExecutions: 1, startTimeout: 30_000 };
+    const task = cron.schedule("* * * * * *", ENDING_TASK, { ...options, runCoordinator });
+    t.after(() => task.destroy());
+    const occurrence = await new Promise<Date>((resolve) =>
+      task.once(`execution:${outcome}`, ({ date }) => resolve(date)),
+    );
+
+    const { ran } = await client.once("cron/backup", () => {}, { occurrence, waitMs: 10_000 });
+    assert.equal(ran, false);
   });
 }
 
