@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"log/slog"
 	"os"
+	"strings"
 	"time"
 )
 
@@ -90,7 +91,8 @@ func NewClient(options ...ClientOption) (*Client, error) {
 		logger:   s.logger,
 	}
 
-	switch url := cmp.Or(s.url, os.Getenv("PAWL_URL"), defaultURL); {
+	url := cmp.Or(strings.TrimSpace(s.url), strings.TrimSpace(os.Getenv("PAWL_URL")), defaultURL)
+	switch {
 	case s.double != nil:
 		client.transport = s.double
 	case url == "memory:":

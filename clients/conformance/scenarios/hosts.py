@@ -43,6 +43,43 @@ def a_bad_url_is_invalid_and_arguments_override_the_environment(scene):
     probe.lock("k")
 
 
+@scenario()
+def the_error_for_a_bad_url_does_not_quote_it(scene):
+    secret = "S3CRET"
+    probe = scene.bare_probe(PAWL_URL=f"redis://u:{secret}@127.0.0.1:1")
+
+    # The message of a URL parser often has the whole input, or the part that it took for a port.
+    for options in (
+        {},
+        {"url": f"postgres://127.0.0.1:1/app?password={secret}"},
+        {"url": f"http://u:{secret}@127.0.0.1:1"},
+        {"url": f"http://127.0.0.1:1?token={secret}"},
+        {"url": f"http://127.0.0.1:{secret}"},
+    ):
+        message = probe.send("client", options=options).error("Invalid")["message"]
+        require(secret not in message, f"the error reveals a secret: {message}")
+
+
+@scenario()
+def whitespace_around_a_url_is_ignored(scene):
+    sidecar = scene.sidecar()
+    probe = scene.bare_probe(PAWL_URL=f" {sidecar.url}\r")
+
+    probe.call("client")
+    probe.lock("tcp")
+    probe.call("client", options={"url": f"\tunix:{sidecar.socket} \r\n"})
+    probe.lock("unix")
+    require_equal(sidecar.overview()["leaseCount"], 2, "the number of leases")
+
+    probe = scene.bare_probe(PAWL_URL="memory:\r")
+    probe.call("client")
+    probe.call("hold", key="k")
+    probe.start("lock", "k", waitMs=0).error("Held")
+
+    # This client has the default address, and does not connect.
+    scene.bare_probe(PAWL_URL="\r").call("client")
+
+
 @scenario(needs="setenv")
 def importing_reads_no_settings(scene):
     sidecar = scene.sidecar()

@@ -144,7 +144,7 @@ impl ClientBuilder {
     /// Sets the sidecar's address: `http://HOST:PORT`, `unix:/PATH`, or `memory:` for
     /// [`MemorySidecar::shared`]. Default: `PAWL_URL`, or else `http://127.0.0.1:4600`.
     pub fn url(mut self, url: impl Into<String>) -> Self {
-        self.target = Some(Target::Url(url.into()));
+        self.target = Some(Target::Url(url.into().trim().to_owned()));
         self
     }
 
@@ -184,7 +184,10 @@ impl ClientBuilder {
     pub fn build(self) -> Result<Client, Error> {
         let target = match self.target {
             Some(target) => target,
-            None => Target::Url(variable("PAWL_URL", DEFAULT_URL)?),
+            None => match variable("PAWL_URL", DEFAULT_URL)?.trim() {
+                "" => Target::Url(DEFAULT_URL.to_owned()),
+                url => Target::Url(url.to_owned()),
+            },
         };
         let policy = match self.policy {
             Some(policy) => policy,
@@ -209,8 +212,8 @@ fn variable(name: &str, default: &str) -> Result<String, Error> {
     match env::var(name) {
         Ok(value) if !value.is_empty() => Ok(value),
         Ok(_) | Err(VarError::NotPresent) => Ok(default.to_owned()),
-        Err(VarError::NotUnicode(value)) => {
-            let detail = format!("{name} must be Unicode, but is {}", value.display());
+        Err(VarError::NotUnicode(_)) => {
+            let detail = format!("{name} must be Unicode");
             Err(Error::invalid("invalid_field", detail))
         }
     }

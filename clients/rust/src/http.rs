@@ -49,8 +49,8 @@ pub(crate) struct HttpTransport {
 impl HttpTransport {
     pub(crate) fn new(url: String, token_file: Option<PathBuf>) -> Result<Self, Error> {
         let address = Address::parse(&url).ok_or_else(|| {
-            let forms = "http://HOST:PORT, unix:/PATH or memory:";
-            let detail = format!("the url (PAWL_URL) must be {forms}, but is {url:?}");
+            // The value is not quoted, because it may be a backend's URL with a password.
+            let detail = "the url (PAWL_URL) must be http://HOST:PORT, unix:/PATH or memory:";
             Error::invalid("invalid_url", detail)
         })?;
 

@@ -51,7 +51,7 @@ export class Client implements Disposable {
   constructor(options: ClientOptions = {}) {
     checkOptionNames("Client", options, ["url", "sidecar", "policy", "tokenFile", "retryForMs"]);
 
-    const url = options.url || process.env.PAWL_URL || DEFAULT_URL;
+    const url = options.url?.trim() || process.env.PAWL_URL?.trim() || DEFAULT_URL;
     const tokenFile = options.tokenFile || process.env.PAWL_TOKEN_FILE;
     const double = options.sidecar ?? (url === "memory:" ? MemorySidecar.shared() : undefined);
 

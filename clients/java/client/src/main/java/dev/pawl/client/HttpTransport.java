@@ -115,8 +115,8 @@ final class HttpTransport implements Transport {
   }
 
   static SocketAddress parseUrl(String url) {
-    String expected =
-        "the url (PAWL_URL) must be http://HOST:PORT, unix:/PATH or memory:, but is " + url;
+    // The value is not quoted, because it may be a backend's URL with a password.
+    String expected = "the url (PAWL_URL) must be http://HOST:PORT, unix:/PATH or memory:";
 
     // URI refuses an underscore in a host, but the names in Docker Compose often have one.
     String masked = url.replace('_', 'x');

@@ -542,7 +542,8 @@ public final class PawlClient implements AutoCloseable {
      * @throws InvalidException if the address is invalid
      */
     public PawlClient build() {
-      String address = setting(url, "PAWL_URL").orElse(DEFAULT_URL);
+      String given = setting(url.strip(), "PAWL_URL").orElse("").strip();
+      String address = given.isEmpty() ? DEFAULT_URL : given;
       String defaultPolicy = setting(policy, "PAWL_POLICY").orElse("-");
 
       if (testDouble != null || address.equals("memory:")) {
