@@ -84,10 +84,12 @@ function resultTile({ label, deductions, lostUpdates, lostAmount }) {
 
 function showResults({ results, totals, replicas, phaseSeconds }) {
   const modes = new Set(replicas.map((r) => r.label));
+  const forgiven = results.reduce((sum, { lostAmount }) => sum + lostAmount, totals.expected - totals.balance);
+  const resets = forgiven === 0 ? "" : `; another ${number.format(forgiven)} lost before resets`;
   update(
     $("tiles"),
     ...results.map(resultTile),
-    tile("Balance", "", number.format(totals.balance), `expected: ${number.format(totals.expected)}`),
+    tile("Balance", "", number.format(totals.balance), `expected: ${number.format(totals.expected)}${resets}`),
     tile(isStale ? "Last seen" : "Running now", "", count(replicas.length, "replica"), [...modes].join(", ")),
   );
   showNote("switching", phaseSeconds && `This demo switches between no lock and Pawl by itself, about every ${phaseSeconds} s.`);

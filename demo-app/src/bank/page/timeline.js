@@ -103,13 +103,15 @@ function drawLostUpdates(plot, losses) {
   return [...drawGrid(plot, y, [0, max]), ...bars, title];
 }
 
-// Drops the samples from before a large account was opened. That jump would flatten the lines.
+// Drops the samples from before the first account, or a large one, was opened. That jump would flatten
+// the lines.
 function sinceLargeDeposit(samples) {
   const changes = samples.map((sample, index) => {
     return sample.totals.expected - (samples[index - 1] ?? sample).totals.expected;
   });
   const paidOut = changes.reduce((sum, change) => sum + Math.max(0, -change), 0);
-  return samples.slice(Math.max(0, changes.findLastIndex((change) => change > 10 * paidOut)));
+  const firstAccount = samples.findIndex(({ totals }) => totals.expected !== 0);
+  return samples.slice(Math.max(0, firstAccount, changes.findLastIndex((change) => change > 10 * paidOut)));
 }
 
 // Splits the samples into the runs between gaps.

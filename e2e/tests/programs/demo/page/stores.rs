@@ -127,6 +127,11 @@ async fn the_accounts_add_up_to_the_totals(store: &str) {
 
     let figures = ["300", "–", "27,800", "1 replica"];
     assert_eq!(page.texts(".tile strong").await, figures);
+    let balance = &page.texts(".tile").await[2];
+    assert!(
+        balance.ends_with("another 100 lost before resets"),
+        "{balance}"
+    );
 
     page.evaluate("document.querySelector('tfoot').scrollIntoView(false)")
         .await;
