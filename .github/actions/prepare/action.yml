@@ -21,7 +21,7 @@ runs:
       run: |
         shopt -s nullglob
         for directory in target/*; do
-          if [ -d "$directory" ] && [ -z "$(find "$directory" -maxdepth 2 -name .fingerprint)" ]; then
+          if [ -d "$directory" ] && [ -z "$(find "$directory" -maxdepth 2 -type d -name build)" ]; then
             rm -rf "$directory"
           fi
         done
