@@ -38,7 +38,7 @@ pub(crate) struct BreakArgs {
     #[arg(short, long)]
     yes: bool,
     /// The key to free
-    #[arg(value_parser = Key::try_new)]
+    #[arg(value_parser = crate::args::parse_any_key)]
     pub(crate) key: Key,
 }
 

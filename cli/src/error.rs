@@ -22,7 +22,7 @@ const EXIT_TIMED_OUT: u8 = 124;
 /// A shell's code for a command that cannot be executed.
 const EXIT_CANNOT_EXECUTE: u8 = 126;
 /// A shell's code for a command that is not found.
-const EXIT_NOT_FOUND: u8 = 127;
+pub(crate) const EXIT_NOT_FOUND: u8 = 127;
 
 /// Why the program exits with a code of its own, instead of the command's.
 #[derive(Debug, thiserror::Error)]

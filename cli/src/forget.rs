@@ -19,7 +19,7 @@ pub(crate) struct ForgetOptions {
     #[arg(short, long, default_value = "0s", value_name = "DURATION", value_parser = duration::parse)]
     wait: Duration,
     /// The key of the job
-    #[arg(value_parser = Key::try_new)]
+    #[arg(value_parser = crate::args::parse_any_key)]
     key: Key,
     #[command(flatten)]
     sidecar: SidecarOptions,

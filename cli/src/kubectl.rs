@@ -54,7 +54,7 @@ enum PluginCommand {
     #[command(visible_alias = "list")]
     Locks {
         /// Show only this key and its permits, and list their waiters
-        #[arg(value_parser = Key::try_new)]
+        #[arg(value_parser = crate::args::parse_any_key)]
         key: Option<Key>,
         /// The output format
         #[arg(short, long, default_value = "text", value_name = "FORMAT")]

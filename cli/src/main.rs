@@ -53,7 +53,7 @@ fn main() -> ExitCode {
 
     ExitCode::from(result.unwrap_or_else(|error| {
         print_stderr(&error);
-        if error.exit_code() == error::EXIT_USAGE {
+        if matches!(error.exit_code(), error::EXIT_USAGE | error::EXIT_NOT_FOUND) {
             print_stray_settings();
         }
         error.exit_code()
@@ -72,7 +72,8 @@ fn print_usage(error: &clap::Error) -> u8 {
     }
 }
 
-/// Names the settings that start or end with an invisible character, after a usage error.
+/// Names the settings that start or end with an invisible character, after an error that one
+/// of them may have caused.
 fn print_stray_settings() {
     for note in pawl_lock::invisible::stray_setting_notes(env::args_os(), env::vars_os()).lines() {
         print_stderr(note);

@@ -288,10 +288,9 @@ impl<'a> SidecarClient<'a> {
 
     fn with_options(options: Cow<'a, SidecarOptions>, url: String) -> Result<Self, CliError> {
         let address = SidecarAddress::parse(&url).map_err(|error| {
-            // A backend's URL that was put here by mistake may contain a password.
-            let url = url.rsplit('@').next().unwrap_or_default();
+            // A backend's URL that was put here by mistake may contain a password, so do not quote it.
             CliError::Usage(format!(
-                "--sidecar (PAWL_URL): `{url}` is not a valid address ({error}); use \
+                "--sidecar (PAWL_URL): this is not a valid address ({error}); use \
                  http://HOST:PORT or unix:/PATH"
             ))
         })?;
@@ -461,7 +460,7 @@ impl<'a> SidecarClient<'a> {
             ))
         })?;
 
-        let token = token.lines().next().unwrap_or_default().trim();
+        let token = pawl_lock::invisible::trim(token.lines().next().unwrap_or_default());
         Ok(format!("Authorization: Bearer {token}\r\n"))
     }
 

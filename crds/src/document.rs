@@ -70,7 +70,11 @@ impl From<serde_saphyr::Error> for PolicyParseError {
             Error::ExternalMessage { source, .. } if is_recursion_limit(&source) => Self::TooDeep,
             // Without aliases, a document within the size limit reaches no other limit.
             Error::Budget { .. } => Self::TooManyAliases,
-            // The library's message would quote the value.
+            // The library's messages for these two would quote the value.
+            Error::UnsupportedTag { location, .. } => Self::Syntax(format!(
+                "the tag at line {} is not supported; put text that starts with `!` in quotes",
+                location.line()
+            )),
             Error::NonFiniteFloat { location, .. } => Self::Syntax(format!(
                 "the number at line {}, column {} is not finite; put it in quotes if it is text",
                 location.line(),

@@ -42,14 +42,14 @@ impl FromStr for LeaderKey {
         let (policy, key) = invisible::trim(text)
             .split_once('/')
             .ok_or(LeaderKeyError::NoSlash)?;
-        if let Some(stray) = key.split('/').find_map(StrayCharacter::find) {
-            return Err(LeaderKeyError::Stray(stray));
-        }
+        let policy =
+            PolicyName::try_new(invisible::trim(policy)).map_err(LeaderKeyError::Policy)?;
+        let key = Key::try_new(key).map_err(LeaderKeyError::Key)?;
 
-        Ok(Self {
-            policy: PolicyName::try_new(invisible::trim(policy)).map_err(LeaderKeyError::Policy)?,
-            key: Key::try_new(key).map_err(LeaderKeyError::Key)?,
-        })
+        match key.stray_character() {
+            Some(stray) => Err(LeaderKeyError::Stray(stray)),
+            None => Ok(Self { policy, key }),
+        }
     }
 }
 

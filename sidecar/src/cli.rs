@@ -84,6 +84,7 @@ pub struct Args {
         value_name = "DIR",
         help_heading = "Policies"
     )]
+    #[arg(value_parser = pawl_kit::cli::path_parser())]
     secrets: Option<PathBuf>,
     /// Protect credentials from users who can edit the policies, as an injected sidecar does:
     /// secrets are read from DIR/<policy>/<name of the Secret>/, and this process's cloud identity
@@ -145,6 +146,7 @@ pub struct Args {
         value_name = "PATH",
         help_heading = "Lock API"
     )]
+    #[arg(value_parser = pawl_kit::cli::path_parser())]
     socket: Option<PathBuf>,
     /// File with the pod's bearer token, which policies with `sidecar.auth: Token` require; created
     /// if it does not exist
@@ -154,6 +156,7 @@ pub struct Args {
         value_name = "PATH",
         help_heading = "Lock API"
     )]
+    #[arg(value_parser = pawl_kit::cli::path_parser())]
     token_file: Option<PathBuf>,
     /// Let all users read the token file and use the socket, not only the files' group. Use this
     /// only on volumes that are private to the pod: any user that can reach the files can acquire

@@ -3,7 +3,7 @@
 use std::{env, ffi::OsString, fmt::Display, io, os::fd::AsFd, process, time::Duration};
 
 use clap::ArgGroup;
-use pawl_lock::{Key, Occurrence, Owner, invisible::StrayCharacter, permit::PermitCount};
+use pawl_lock::{Key, Occurrence, Owner, permit::PermitCount};
 use rustix::{
     process::{Signal, getuid},
     system::uname,
@@ -118,11 +118,12 @@ pub(crate) struct RunOptions {
     pub(super) sidecar: SidecarOptions,
 }
 
-/// Parses the key. An invisible character at its start or end would silently select another lock.
+/// Parses the key. An invisible character would silently select another lock.
 fn parse_key(text: &str) -> Result<Key, String> {
-    match StrayCharacter::find(text) {
-        Some(stray) => Err(format!("it {stray}; remove that")),
-        None => Key::try_new(text).map_err(|error| error.to_string()),
+    let key = Key::try_new(text).map_err(|error| error.to_string())?;
+    match key.stray_character() {
+        Some(stray) => Err(format!("a segment {stray}; remove that")),
+        None => Ok(key),
     }
 }
 

@@ -3,8 +3,8 @@
 
 /// Returns whether a shell's command line has a `|` that is neither quoted nor a part of `||`.
 ///
-/// When in doubt, it does: for a pattern of `case`, and for any `|` after a command substitution in
-/// double quotes, where further quotes may nest.
+/// When in doubt, it does: for a pattern of `case`, and for any `|` after the start of a comment, a
+/// here-document or a command substitution in double quotes, where quotes follow other rules.
 pub(super) fn has_pipeline(line: &str) -> bool {
     let mut quote = None;
     let mut rest = line.chars();
@@ -15,15 +15,17 @@ pub(super) fn has_pipeline(line: &str) -> bool {
             (Some(open), _, _) if open == character => quote = None,
             (Some('\''), _, _) => {}
             (_, '\\', _) | (None, '|' | '>', Some('|')) => _ = rest.next(),
-            (Some(_), '`', _) | (Some(_), '$', Some('(')) => return has_bar(rest.as_str()),
+            (Some(_), '`', _)
+            | (Some(_), '$', Some('('))
+            | (None, '#', _)
+            | (None, '<', Some('<')) => return has_bar(rest.as_str()),
             (None, '\'' | '"', _) => quote = Some(character),
             (None, '|', _) => return true,
             _ => {}
         }
     }
 
-    // An apostrophe in a comment or a here-document opens no quote.
-    quote.is_some() && has_bar(line)
+    false
 }
 
 fn has_bar(text: &str) -> bool {
@@ -45,7 +47,7 @@ mod tests {
             "a \"$(b \"c\" | d)\"",
             "a \"`b | c`\"",
             "a '\\' | b",
-            "# it's late\na | b",
+            "# it's late\na | b # isn't it",
         ] {
             assert!(has_pipeline(line), "{line}");
         }

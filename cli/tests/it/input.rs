@@ -5,6 +5,7 @@ use std::{fs, time::Duration};
 use pawl_fixtures::cli::{
     CliFixture, EXIT_UNAVAILABLE, EXIT_USAGE, MEMORY_BACKEND, TestProcess, now, pawl_binary,
 };
+use pawl_fixtures::secrets::{SECRET, assert_not_quoted};
 
 #[test]
 fn invalid_usage_exits_with_64_and_names_the_cause() {
@@ -34,6 +35,7 @@ fn invalid_usage_exits_with_64_and_names_the_cause() {
             "--once-for a k -c false|touch\tran",
             "-- bash -eo pipefail -c 'false|touch\tran'",
         ),
+        ("jobs/\u{a0}k -- touch ran", "a segment starts with"),
         ("a\tb -- touch ran", "control character"),
         (&format!("{long_key} -- touch ran"), "at most 253"),
         ("-w 100000h k -- touch ran", "up to 4166d"),
@@ -92,6 +94,24 @@ fn invalid_usage_exits_with_64_and_names_the_cause() {
     }
 
     assert!(!fixture.path("ran").exists());
+}
+
+#[test]
+fn an_invisible_character_is_pointed_out_where_it_could_be_meant() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+
+    let note = "a segment of the key ends with the invisible character U+200B";
+    fixture.pawl("who k\u{200b}").assert_exit_with(0, note);
+    let note = "argument 4 ends with a carriage return";
+    fixture.pawl("run k -- true\r").assert_exit_with(127, note);
+}
+
+#[test]
+fn a_backend_url_in_place_of_the_sidecar_is_not_quoted() {
+    let fixture = CliFixture::new(MEMORY_BACKEND);
+    let line = format!("PAWL_URL='postgres://app@db/app?password={SECRET}' pawl who k");
+
+    assert_not_quoted(SECRET, &fixture.shell(&line).assert_exit(EXIT_USAGE));
 }
 
 #[test]

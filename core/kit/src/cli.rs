@@ -2,10 +2,16 @@
 
 use std::{
     ffi::{OsStr, OsString},
+    path::PathBuf,
     process::ExitCode,
 };
 
-use clap::{Args, Command, Parser, builder::Resettable};
+use clap::{
+    Args, Command, Parser,
+    builder::{PathBufValueParser, Resettable, TypedValueParser},
+    error::{ContextKind, ContextValue},
+};
+use pawl_lock::invisible::StrayCharacter;
 
 use crate::{
     config::{ConfigError, EX_USAGE, SettingName, stray_setting_notes},
@@ -48,7 +54,7 @@ pub fn parse<A: Parser>(args: impl IntoIterator<Item = OsString>) -> Result<A, E
     let matches = without_empty_variables(A::command()).try_get_matches_from(args);
     let parsed = matches.and_then(|matches| A::from_arg_matches(&matches));
 
-    parsed.map_err(|error| {
+    parsed.map_err(hide_url).map_err(|error| {
         // Fails only if standard error is closed.
         let _ = error.print();
         if error.use_stderr() {
@@ -58,6 +64,27 @@ pub fn parse<A: Parser>(args: impl IntoIterator<Item = OsString>) -> Result<A, E
             ExitCode::SUCCESS
         }
     })
+}
+
+/// Returns the parser of paths. One that ends in an invisible character would silently name another file.
+pub fn path_parser() -> impl TypedValueParser<Value = PathBuf> {
+    PathBufValueParser::new().try_map(|path| match StrayCharacter::find(&path.to_string_lossy()) {
+        Some(stray) => Err(format!("it {stray}")),
+        None => Ok(path),
+    })
+}
+
+/// Keeps clap from quoting an unexpected URL, which may have a password.
+fn hide_url(mut error: clap::Error) -> clap::Error {
+    let argument = error.get(ContextKind::InvalidArg).map(ToString::to_string);
+    if argument.is_some_and(|argument| argument.contains(['@', '?'])) {
+        error.insert(
+            ContextKind::InvalidArg,
+            ContextValue::String("<URL>".into()),
+        );
+        error.remove(ContextKind::Suggested);
+    }
+    error
 }
 
 /// Stops `command` and its subcommands from reading environment variables that are set but empty.

@@ -4,6 +4,8 @@ use std::{fmt, str::FromStr, sync::Arc};
 
 use siphasher::sip::SipHasher24;
 
+use crate::invisible::StrayCharacter;
+
 pub mod percent;
 
 /// The name of a lock within a policy.
@@ -74,6 +76,12 @@ impl Key {
         }
 
         Ok(Self(key.into()))
+    }
+
+    /// Finds an invisible character at either end of a segment. In a key that somebody has typed,
+    /// that is most likely a mistake.
+    pub fn stray_character(&self) -> Option<StrayCharacter> {
+        self.0.split('/').find_map(StrayCharacter::find)
     }
 
     /// Returns the key as a string.

@@ -180,6 +180,7 @@ fn syntax_errors_give_the_position_and_do_not_quote_values() {
         "[hunter2",
         "hunter2: x",
         "!!int hunter2",
+        "!hunter2",
         "12e4567",
     ] {
         let message = parse_error(&format!("a: 1\nurl: {value}")).to_string();

@@ -37,6 +37,7 @@ pub(super) struct PolicySourceArgs {
         value_name = "DIR",
         help_heading = "Policies"
     )]
+    #[arg(value_parser = pawl_kit::cli::path_parser())]
     policies: Option<PathBuf>,
     /// Serve one policy, named `default`, on this backend: memory, kubernetes, redis://…,
     /// rediss://…, redlock:A,B,C, sentinel:NAME@A,B,C, cluster:A,B,C, postgres://…, etcd://A,B,C,

@@ -53,6 +53,7 @@ fn an_invalid_value_of_a_policy_is_explained_by_its_invisible_character() {
 #[test]
 fn variables_from_a_windows_file_define_the_same_policy() {
     let sidecar = TestSidecar::start_without_files(|command| {
+        command.env("PAWL_LOG_LEVEL", "info\r");
         command.env("PAWL_BACKEND", "\u{feff}memory\r");
         command.env("PAWL_SET", " lease.ttl = 7s\r\n \r\nlease.maxTtl=8s\r");
     });
@@ -95,4 +96,17 @@ fn a_refused_setting_is_explained_by_its_invisible_character() {
     let said = output_of(sidecar_command().arg("--dev\u{a0}"));
     let expected = "argument 1 ends with the invisible character U+00A0";
     assert!(said.contains(expected), "{said}");
+}
+
+#[test]
+fn a_path_is_not_taken_for_another_one() {
+    for name in [
+        "PAWL_TOKEN_FILE",
+        "PAWL_SOCKET",
+        "PAWL_SECRETS",
+        "PAWL_POLICIES",
+    ] {
+        let said = output_of(sidecar_command().env(name, "path\r"));
+        assert!(said.contains("it ends with a carriage return"), "{said}");
+    }
 }

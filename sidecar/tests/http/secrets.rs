@@ -214,3 +214,13 @@ fn a_malformed_proxy_is_not_quoted() {
     assert!(said.contains("ignoring HTTPS_PROXY"), "{said}");
     assert_not_quoted(SECRET, &said);
 }
+
+#[test]
+fn a_url_without_its_flag_is_not_quoted() {
+    let mut command = pawl_fixtures::sidecar::sidecar_command();
+    let output = command.arg(format!("redis://:{SECRET}@cache")).output();
+
+    let said = String::from_utf8(output.unwrap().stderr).unwrap();
+    assert!(said.contains("unexpected argument"), "{said}");
+    assert_not_quoted(SECRET, &said);
+}
