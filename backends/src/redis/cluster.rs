@@ -197,7 +197,7 @@ impl RedisClusterBackend {
             };
 
             let is_out_of_time = start.elapsed() > MAX_RETRY_TIME;
-            match parse_redirect(&error) {
+            match parse_redirect(&error, &node.manager.endpoint().name()) {
                 Some(ClusterRedirect::Moved(address)) if !is_out_of_time => {
                     self.reassign_slot(slot, &address)?;
                 }

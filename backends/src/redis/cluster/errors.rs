@@ -8,6 +8,8 @@ use pawl_lock::{
 };
 use redis::RedisError;
 
+use super::map::node_address;
+
 /// A node's response to a call for a hash slot that it cannot serve.
 pub(super) enum ClusterRedirect {
     /// The node with this address now serves the slot.
@@ -16,13 +18,18 @@ pub(super) enum ClusterRedirect {
     Migrating,
 }
 
-/// Returns the redirect that caused an error, if any.
-pub(super) fn parse_redirect(error: &BackendError) -> Option<ClusterRedirect> {
+/// Returns the redirect that caused an error of the node at `queried_address`, if any.
+pub(super) fn parse_redirect(
+    error: &BackendError,
+    queried_address: &str,
+) -> Option<ClusterRedirect> {
     let error = error.source()?.downcast_ref::<RedisError>()?;
     match error.code()? {
-        "MOVED" => error
-            .redirect_node()
-            .map(|(address, _)| ClusterRedirect::Moved(address.to_owned())),
+        "MOVED" => {
+            let (address, _) = error.redirect_node()?;
+            let (host, port) = address.rsplit_once(':')?;
+            node_address(host, port.parse().ok()?, queried_address).map(ClusterRedirect::Moved)
+        }
         "ASK" | "TRYAGAIN" => Some(ClusterRedirect::Migrating),
         _ => None,
     }

@@ -80,8 +80,7 @@ impl<T: Clone> HashSlotMap<T> {
     }
 }
 
-/// Parses the response to `CLUSTER SLOTS`. A node that does not know its own address reports
-/// no host, so the host of `queried_address` is used instead.
+/// Parses the response to `CLUSTER SLOTS` from the node at `queried_address`.
 pub(super) fn parse_slot_ranges(response: &Value, queried_address: &str) -> Option<SlotRanges> {
     let Value::Array(ranges) = response else {
         return None;
@@ -110,13 +109,21 @@ fn parse_slot_range(range: &Value, queried_address: &str) -> Option<((u16, u16),
         Value::Nil => "",
         _ => return None,
     };
-    let host = match host {
-        "" | "?" => queried_address.rsplit_once(':')?.0.to_owned(),
-        host if host.contains(':') => format!("[{host}]"),
-        host => host.to_owned(),
-    };
+    let address = node_address(host, u16::try_from(*port).ok()?, queried_address)?;
 
-    (from <= to && to < SLOT_COUNT).then(|| ((from, to), format!("{host}:{port}")))
+    (from <= to && to < SLOT_COUNT).then_some(((from, to), address))
+}
+
+/// Returns the `host:port` of a node that the node at `queried_address` has named.
+///
+/// Redis writes an IPv6 address without brackets. If it does not know the node's host, or is
+/// configured not to name it, the client is to keep the host that it has used.
+pub(super) fn node_address(host: &str, port: u16, queried_address: &str) -> Option<String> {
+    Some(match host {
+        "" | "?" => format!("{}:{port}", queried_address.rsplit_once(':')?.0),
+        host if host.contains(':') => format!("[{host}]:{port}"),
+        host => format!("{host}:{port}"),
+    })
 }
 
 #[cfg(test)]

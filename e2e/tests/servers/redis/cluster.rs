@@ -110,6 +110,43 @@ async fn a_hold_survives_the_migration_of_its_slot() {
     assert!(b.acquire_until_granted(&waiting).await.token > granted.token);
 }
 
+/// `MOVED` has an IPv6 address without brackets. It has no host, or `?`, if the client is to keep
+/// the one that it has used.
+#[tokio::test]
+async fn a_redirect_is_followed_whatever_its_host() {
+    let set = RedisClusterSet::start_with(
+        Duration::from_mins(1),
+        RedisOptions {
+            directives: vec![
+                "bind 127.0.0.1 ::1".to_owned(),
+                "cluster-announce-ip ::1".to_owned(),
+            ],
+            ..RedisOptions::default()
+        },
+    );
+
+    for (endpoint_type, host) in [("ip", "::1"), ("unknown-endpoint", ""), ("hostname", "?")] {
+        for node in set.primaries() {
+            let setting = "cluster-preferred-endpoint-type";
+            let _: String = node.run(&["CONFIG", "SET", setting, endpoint_type]);
+        }
+        let sidecar = open_with_seeds(set.addresses());
+        let hold = attempt();
+        let granted = sidecar.acquire_until_granted(&hold).await;
+
+        let (from, slot) = set.locate_key(HEAD_KEY);
+        let to = (from + 1) % 3;
+        set.start_migration(slot, from, to);
+        set.finish_migration(slot, from, to);
+        let moved = set.primaries()[from].try_run::<i64>(&["EXISTS", HEAD_KEY]);
+        let address = format!("{host}:{}", set.primaries()[to].port());
+        assert_eq!(moved.unwrap_err().redirect_node(), Some((&*address, slot)));
+
+        assert_extended(sidecar.renew(&hold, granted.token).await);
+        sidecar.expect_released(&hold, granted.token).await;
+    }
+}
+
 /// A node that is migrating a slot refuses commands for Redis keys that it does not have, even in
 /// the middle of a script.
 #[tokio::test]
