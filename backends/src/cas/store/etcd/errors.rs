@@ -11,6 +11,8 @@ use tonic::{Code, Status};
 const NO_SPACE_MESSAGE: &str = "etcdserver: mvcc: database space exceeded";
 /// The error message of a member that rejects a call because it has no leader.
 const NO_LEADER_MESSAGE: &str = "etcdserver: no leader";
+/// The error message of a learner. Its status code depends on etcd's version.
+const LEARNER_MESSAGE: &str = "etcdserver: rpc not supported for learner";
 /// Part of etcd's error message for a call without an auth token.
 const NO_AUTH_TOKEN_MESSAGE: &str = "user name is empty";
 
@@ -47,7 +49,7 @@ pub(super) fn from_status(server: &str, status: &Status) -> BackendError {
         let remedy = "is out of space; compact it, defragment it and disarm the alarm";
         return error(ErrorCategory::Full, CallOutcome::NotApplied, remedy);
     }
-    if text == NO_LEADER_MESSAGE {
+    if [NO_LEADER_MESSAGE, LEARNER_MESSAGE].contains(&text) {
         return error(
             ErrorCategory::Unavailable,
             CallOutcome::NotApplied,
@@ -132,4 +134,21 @@ pub(super) fn protocol_error(message: &str) -> BackendError {
         CallOutcome::Unknown,
         message.to_owned(),
     )
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The code is `Unavailable` up to etcd 3.5, and `FailedPrecondition` from 3.6 on.
+    #[test]
+    fn a_learner_is_left_for_another_member() {
+        for code in [Code::FailedPrecondition, Code::Unavailable] {
+            let status = Status::new(code, "etcdserver: rpc not supported for learner");
+            let error = from_status("etcd-3:2379", &status);
+
+            assert!(is_member_failure(&error), "{code:?}: {error}");
+            assert_eq!(error.outcome(), CallOutcome::NotApplied, "{code:?}");
+        }
+    }
 }
