@@ -189,9 +189,10 @@ async fn a_cluster_without_space_changes_no_record() {
     assert_eq!(error.category(), ErrorCategory::Full, "{error}");
     let other = attempt_with_ttl_secs(60).with_key("other");
     let error = a.expect_error(&other).await;
+    // The write that exceeds the quota is applied, and gets the same error.
     assert_eq!(
         (error.category(), error.outcome()),
-        (ErrorCategory::Full, CallOutcome::NotApplied)
+        (ErrorCategory::Full, CallOutcome::Unknown)
     );
 
     a.backend

@@ -47,7 +47,9 @@ pub(super) fn from_status(server: &str, status: &Status) -> BackendError {
 
     if text == NO_SPACE_MESSAGE {
         let remedy = "is out of space; compact it, defragment it and disarm the alarm";
-        return error(ErrorCategory::Full, CallOutcome::NotApplied, remedy);
+        // etcd applies a write that exceeds the quota after it was proposed, and then returns this
+        // error too (`quotaApplierV3`).
+        return error(ErrorCategory::Full, CallOutcome::Unknown, remedy);
     }
     if [NO_LEADER_MESSAGE, LEARNER_MESSAGE].contains(&text) {
         return error(
