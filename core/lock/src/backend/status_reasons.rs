@@ -22,6 +22,8 @@ pub const CLUSTER_SPLIT: &str = "ClusterSplit";
 pub const REPLICAS_UNCONFIRMED: &str = "ReplicasUnconfirmed";
 /// The server's version lacks a feature that the backend needs.
 pub const VERSION_UNSUPPORTED: &str = "VersionUnsupported";
+/// The server's response cannot be parsed, or is an error that the backend does not know.
+pub const UNEXPECTED_RESPONSE: &str = "UnexpectedResponse";
 /// Fewer than a quorum of the nodes respond.
 pub const QUORUM_LOST: &str = "QuorumLost";
 /// The database, schema, table or namespace is missing, and the user may not create it.

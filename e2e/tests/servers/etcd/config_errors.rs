@@ -46,7 +46,7 @@ async fn a_server_that_is_not_etcd_is_reported() {
     // backoff is random, so the limit is loose. Without backoff there would be hundreds of
     // connections.
     for (port, reason, category, max_connections) in [
-        (port, Some("VersionUnsupported"), ErrorCategory::Config, 2),
+        (port, Some("UnexpectedResponse"), ErrorCategory::Config, 2),
         (redis.port(), None, ErrorCategory::Unavailable, 20),
     ] {
         let proxy = TcpProxy::start(port).await;

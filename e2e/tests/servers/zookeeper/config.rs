@@ -40,7 +40,7 @@ async fn a_server_that_is_not_zookeeper_is_reported() {
         (
             &b"HTTP/1.1 400 Bad Request\r\n\r\n"[..],
             ErrorCategory::Config,
-            Some("VersionUnsupported"),
+            Some("UnexpectedResponse"),
             "did not respond with the ZooKeeper protocol",
             2,
         ),

@@ -105,7 +105,7 @@ const fn default_reason(category: ErrorCategory) -> &'static str {
         ErrorCategory::Config => reasons::AUTH_FAILED,
         ErrorCategory::Tls => reasons::TLS_FAILED,
         ErrorCategory::Unsafe => reasons::REPLICAS_UNCONFIRMED,
-        ErrorCategory::Protocol => reasons::VERSION_UNSUPPORTED,
+        ErrorCategory::Protocol => reasons::UNEXPECTED_RESPONSE,
     }
 }
 
@@ -122,5 +122,17 @@ impl fmt::Display for BackendHealth {
             }
             Self::Down { message, .. } => f.write_str(message),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_response_that_cannot_be_parsed_is_not_blamed_on_the_version() {
+        let error = BackendError::not_applied(ErrorCategory::Protocol, "unexpected response");
+        let health = BackendHealth::from_check(Err(error));
+        assert_eq!(health.reason(), "UnexpectedResponse");
     }
 }

@@ -15,7 +15,13 @@ use pawl_kit::{
     body::{ReadBodyError, read_body},
     tls::{find_tls_reason, tls_explanation},
 };
-use pawl_lock::{BackendError, backend::ErrorCategory};
+use pawl_lock::{
+    BackendError,
+    backend::{
+        ErrorCategory,
+        status_reasons::{UNEXPECTED_RESPONSE, VERSION_UNSUPPORTED},
+    },
+};
 use rustls::pki_types::ServerName;
 use tokio::{
     io::{AsyncRead, AsyncWrite},
@@ -169,7 +175,7 @@ impl EtcdEndpoint {
 
             match read_body(body, MAX_VERSION_RESPONSE_BYTES).await {
                 Ok(body) => Ok(Response::from_parts(head, body)),
-                Err(ReadBodyError::TooLarge(_)) => Err(self.not_etcd_error()),
+                Err(ReadBodyError::TooLarge(_)) => Err(self.not_etcd_error(UNEXPECTED_RESPONSE)),
                 Err(error) => Err(self.unreachable_error(&error)),
             }
         };
@@ -180,7 +186,8 @@ impl EtcdEndpoint {
             never = driver => never,
         };
 
-        let time = parse_version_response(&response).ok_or_else(|| self.not_etcd_error())?;
+        let time =
+            parse_version_response(&response).map_err(|reason| self.not_etcd_error(reason))?;
         server_clock.observe(sent_at, time);
         Ok(())
     }
@@ -198,19 +205,19 @@ impl EtcdEndpoint {
                 self.tls_error("client_certificate_required")
             }
             Some(reason) => self.tls_error(reason),
-            None if error.is_parse() => self.not_etcd_error(),
+            None if error.is_parse() => self.not_etcd_error(UNEXPECTED_RESPONSE),
             // A proxy whose upstream is down closes the connection too.
             None => self.closed_error("expects TLS (use https://), or is not etcd"),
         }
     }
 
     /// Builds the error for a response that does not come from a supported etcd.
-    fn not_etcd_error(&self) -> BackendError {
+    fn not_etcd_error(&self, reason: &'static str) -> BackendError {
         let message = format!(
             "unexpected response to GET /version from {}: expected the client URL of etcd 3.4 or newer",
             self.url
         );
-        connect_error(ErrorCategory::Config, message).with_reason("VersionUnsupported")
+        connect_error(ErrorCategory::Config, message).with_reason(reason)
     }
 
     /// Builds the error for a connection that the server closed without a reason. `possible_cause`
@@ -276,23 +283,26 @@ fn has_client_certificate(tls: Option<&Arc<rustls::ClientConfig>>) -> bool {
     tls.is_some_and(|tls| tls.client_auth_cert_resolver.has_certs())
 }
 
-/// Returns the `Date` of a response to `GET /version`, or `None` if the response does not come from
-/// a supported etcd.
-fn parse_version_response(response: &Response<Bytes>) -> Option<ServerTime> {
+/// Returns the `Date` of a response to `GET /version`, or the status reason if the response does
+/// not come from a supported etcd.
+fn parse_version_response(response: &Response<Bytes>) -> Result<ServerTime, &'static str> {
     #[derive(serde::Deserialize)]
     struct VersionResponse {
         etcdserver: String,
     }
 
-    let versions: VersionResponse = serde_json::from_slice(response.body()).ok()?;
+    let versions: VersionResponse =
+        serde_json::from_slice(response.body()).map_err(|_| UNEXPECTED_RESPONSE)?;
     let mut parts = versions.etcdserver.split('.').map(str::parse::<u32>);
     if let (Some(Ok(major)), Some(Ok(minor))) = (parts.next(), parts.next())
         && (major, minor) < (3, 4)
     {
-        return None;
+        return Err(VERSION_UNSUPPORTED);
     }
 
-    ServerTime::from_http_date(response.headers().get(header::DATE)?.as_bytes())
+    let date = response.headers().get(header::DATE);
+    date.and_then(|date| ServerTime::from_http_date(date.as_bytes()))
+        .ok_or(UNEXPECTED_RESPONSE)
 }
 
 #[cfg(test)]
@@ -311,19 +321,19 @@ mod tests {
 
         let supported = r#"{"etcdserver":"3.4.23","etcdcluster":"3.4.0"}"#;
         let date = ServerTime::from_http_date(DATE.as_bytes()).unwrap();
-        assert_eq!(parse(DATE, supported), Some(date));
+        assert_eq!(parse(DATE, supported), Ok(date));
         assert_eq!(
             parse_version_response(&Response::new(supported.into())),
-            None
+            Err(UNEXPECTED_RESPONSE)
         );
 
-        for invalid in [
-            "hello",
-            r#"{"etcdserver":"2.3.8"}"#,
-            r#"{"etcdserver":"3.3.27"}"#,
-            "",
+        for (body, reason) in [
+            ("hello", UNEXPECTED_RESPONSE),
+            (r#"{"etcdserver":"2.3.8"}"#, VERSION_UNSUPPORTED),
+            (r#"{"etcdserver":"3.3.27"}"#, VERSION_UNSUPPORTED),
+            ("", UNEXPECTED_RESPONSE),
         ] {
-            assert_eq!(parse(DATE, invalid), None, "{invalid}");
+            assert_eq!(parse(DATE, body), Err(reason), "{body}");
         }
     }
 

@@ -83,7 +83,7 @@ pub(super) async fn read_session_timeout(
             ErrorCategory::Config,
             "did not respond with the ZooKeeper protocol",
         )
-        .with_reason(status_reasons::VERSION_UNSUPPORTED)
+        .with_reason(status_reasons::UNEXPECTED_RESPONSE)
     };
 
     let body = loop {
