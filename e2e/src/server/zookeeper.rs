@@ -90,7 +90,10 @@ impl ZookeeperServer {
 
     /// Starts a standalone server with extra configuration lines. They are regenerated for each
     /// attempt, so that a retry can use new ports.
-    fn start_with(tick: Duration, extra_lines: impl Fn() -> Vec<String>) -> Self {
+    ///
+    /// # Panics
+    /// If the server fails to start.
+    pub fn start_with(tick: Duration, extra_lines: impl Fn() -> Vec<String>) -> Self {
         for _ in 0..5 {
             let server = Self::new(tick, &extra_lines());
             server.launch();

@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use pawl_backends::{Login, Scope, zookeeper::ZookeeperConfig};
-use pawl_e2e::server::proxy::TcpProxy;
+use pawl_e2e::server::{proxy::TcpProxy, zookeeper::ZookeeperServer};
 use pawl_kit::secrets::Secret;
 use pawl_lock::backend::{CallOutcome, ErrorCategory};
 use tokio::{
@@ -14,7 +14,7 @@ use tokio::{
 };
 
 use super::fixture::{
-    attempt, config, shared_server, spawn_backend, spawn_backend_at, unique_scope,
+    TICK, attempt, config, shared_server, spawn_backend, spawn_backend_at, unique_scope,
 };
 
 /// Listens on a free port, and responds to every connection with these bytes.
@@ -113,6 +113,37 @@ async fn a_wrong_login_is_reported() {
         assert_eq!(error.reason(), Some("AuthFailed"));
         assert!(!format!("{error} {error:?}").contains("hunter2"), "{error}");
     }
+}
+
+/// Such a server responds to the first request with the code -124, and closes the connection.
+#[tokio::test]
+async fn a_server_that_enforces_a_login_is_reported() {
+    let server = ZookeeperServer::start_with(TICK, || {
+        ["enforce.auth.enabled=true", "enforce.auth.schemes=digest"]
+            .map(str::to_owned)
+            .into()
+    });
+    let anonymous = config(&[server.port()], &unique_scope());
+
+    let error = spawn_backend(anonymous.clone())
+        .expect_error(&attempt())
+        .await;
+    assert_eq!(
+        (error.category(), error.outcome(), error.reason()),
+        (
+            ErrorCategory::Config,
+            CallOutcome::NotApplied,
+            Some("AuthFailed")
+        ),
+        "{error}"
+    );
+    assert!(
+        error.to_string().contains("credentialsSecretRef"),
+        "{error}"
+    );
+
+    let user = spawn_backend(as_user("pawl", "right", anonymous));
+    user.acquire_until_granted(&attempt()).await;
 }
 
 #[tokio::test]

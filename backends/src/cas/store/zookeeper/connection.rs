@@ -3,11 +3,15 @@
 //! Each connection has its own session, which owns no nodes and is left to expire when the
 //! connection closes.
 
-use std::{collections::VecDeque, time::Duration};
+use std::{
+    collections::VecDeque,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use bytes::BytesMut;
 use parking_lot::Mutex;
-use pawl_lock::BackendError;
+use pawl_lock::{BackendError, backend::CallOutcome};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _, ReadHalf, WriteHalf},
     sync::{mpsc, oneshot},
@@ -40,6 +44,8 @@ pub(super) struct ZookeeperConnection {
     /// bounds this queue.
     pub(super) changes: tokio::sync::Mutex<mpsc::UnboundedReceiver<String>>,
     calls: mpsc::Sender<PendingCall>,
+    /// The error with which the server has ended the connection, if it has sent one.
+    fatal_code: Arc<OnceLock<ErrorCode>>,
     _task: JoinSet<()>,
 }
 
@@ -85,12 +91,18 @@ impl ZookeeperConnection {
         let (reader, writer) = tokio::io::split(stream);
         let mut task = JoinSet::new();
         let cancel_on_close = closed.clone().drop_guard();
+        let fatal_code = Arc::new(OnceLock::new());
+        let received_code = Arc::clone(&fatal_code);
         task.spawn(async move {
             let _cancel_on_close = cancel_on_close;
             let in_flight = InFlightCalls::default();
             tokio::select! {
                 _ = send_loop(writer, queue, &in_flight, acl, ping_interval) => {}
-                _ = receive_loop(reader, input, &in_flight, changes_tx) => {}
+                code = receive_loop(reader, input, &in_flight, changes_tx) => {
+                    if let Some(code) = code {
+                        received_code.get_or_init(|| code);
+                    }
+                }
             }
         });
 
@@ -98,6 +110,7 @@ impl ZookeeperConnection {
             server: server.to_owned(),
             changes: changes.into(),
             calls,
+            fatal_code,
             _task: task,
         })
     }
@@ -116,9 +129,18 @@ impl ZookeeperConnection {
         // If the connection has closed, the call is dropped along with `reply_tx`, so the receive
         // below fails.
         drop(self.calls.send(call).await);
-        reply_rx
-            .await
-            .map_err(|_| errors::connection_lost(&self.server))
+        reply_rx.await.map_err(|_| self.closed_error())
+    }
+
+    /// Builds the error for a call whose replies did not all arrive before the connection ended.
+    fn closed_error(&self) -> BackendError {
+        match self.fatal_code.get() {
+            // The code concerns the session, so its message names no path.
+            Some(code) => code
+                .into_backend_error(&self.server, "/")
+                .with_outcome(CallOutcome::Unknown),
+            None => errors::connection_lost(&self.server),
+        }
     }
 }
 
@@ -159,13 +181,13 @@ async fn send_loop(
 }
 
 /// Passes replies to their calls, and watch notifications to `changes_tx`. Returns when the
-/// connection is no longer usable.
+/// connection is no longer usable, with the server's error if that is the cause.
 async fn receive_loop(
     mut reader: ReadHalf<Box<dyn ByteStream>>,
     mut input: BytesMut,
     in_flight: &InFlightCalls,
     changes_tx: mpsc::UnboundedSender<String>,
-) -> Option<()> {
+) -> Option<ErrorCode> {
     loop {
         while let Some(packet) = take_packet(&mut input).ok()? {
             let mut body = &packet[..];
@@ -178,7 +200,7 @@ async fn receive_loop(
                 _ => dispatch_reply(&mut in_flight.lock(), xid, code, body)?,
             }
             if code.is_fatal_to_connection() {
-                return None;
+                return Some(code);
             }
         }
 

@@ -19,6 +19,9 @@ impl ErrorCode {
     pub(super) const INVALID_ACL: Self = Self(-114);
     pub(super) const AUTH_FAILED: Self = Self(-115);
     pub(super) const SESSION_MOVED: Self = Self(-118);
+    /// The server enforces a login (`enforce.auth.enabled`). Its name for this code mentions SASL,
+    /// but it uses the code for every scheme.
+    const LOGIN_REQUIRED: Self = Self(-124);
     const QUOTA_EXCEEDED: Self = Self(-125);
     const THROTTLED: Self = Self(-127);
 
@@ -32,7 +35,7 @@ impl ErrorCode {
     pub(super) const fn is_fatal_to_connection(self) -> bool {
         matches!(
             self,
-            Self::SESSION_EXPIRED | Self::SESSION_MOVED | Self::AUTH_FAILED
+            Self::SESSION_EXPIRED | Self::SESSION_MOVED | Self::AUTH_FAILED | Self::LOGIN_REQUIRED
         )
     }
 
@@ -52,6 +55,14 @@ impl ErrorCode {
             Self::AUTH_FAILED | Self::INVALID_ACL => not_applied(
                 ErrorCategory::Config,
                 format!("the ZooKeeper server {server} rejected the credentials"),
+            )
+            .with_reason(status_reasons::AUTH_FAILED),
+            Self::LOGIN_REQUIRED => not_applied(
+                ErrorCategory::Config,
+                format!(
+                    "the ZooKeeper server {server} requires a login: set credentialsSecretRef, \
+                     and allow the digest scheme in the server's enforce.auth.schemes"
+                ),
             )
             .with_reason(status_reasons::AUTH_FAILED),
             Self::SESSION_EXPIRED | Self::SESSION_MOVED => not_applied(
