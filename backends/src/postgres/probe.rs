@@ -29,7 +29,7 @@ use tokio_postgres::{
 use super::{
     clock::ServerClock,
     config::{PostgresConfig, PostgresMode, SchemaName},
-    errors::PostgresError,
+    errors::{ISOLATION_UNSAFE_MESSAGE, PostgresError},
     query::{DEFAULT_LOCK_TIMEOUT, TextRow, query},
     trust,
 };
@@ -63,6 +63,8 @@ pub(super) struct PostgresServerInfo {
     has_full_page_writes: bool,
     has_synchronous_standby: bool,
     standby_count: i64,
+    /// Whether the session's transactions have a stricter level than read committed.
+    has_strict_isolation: bool,
 }
 
 impl PostgresServerInfo {
@@ -118,7 +120,8 @@ pub(super) fn server_info_sql(schema: &SchemaName) -> String {
                 current_setting('fsync') = 'on', current_setting('full_page_writes') = 'on', \
                 current_setting('synchronous_standby_names') <> '', \
                 (SELECT count(*) FROM pg_stat_replication), current_setting('max_locks_per_transaction')::int8, \
-                (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::int8",
+                (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::int8, \
+                current_setting('transaction_isolation') IN ('repeatable read', 'serializable')",
         schema.quoted()
     )
 }
@@ -139,6 +142,7 @@ pub(super) fn parse_server_info(rows: &[TextRow]) -> Result<PostgresServerInfo, 
         standby_count: row.get(8)?,
         max_locks: row.get(9)?,
         started_us: row.get(10)?,
+        has_strict_isolation: row.is_true(11)?,
     })
 }
 
@@ -162,6 +166,15 @@ pub(super) fn collect_findings(
 
     if is_pooled {
         findings.push(pooler_finding(mode));
+    }
+
+    // A direct session sets its own level. The schema refuses each such call too, but this keeps
+    // the sidecar from installing or upgrading it.
+    if is_pooled && server.has_strict_isolation {
+        findings.push(Finding::fatal(
+            status_reasons::ISOLATION_UNSAFE,
+            ISOLATION_UNSAFE_MESSAGE,
+        ));
     }
 
     if !server.has_fsync || !server.has_full_page_writes {
@@ -294,6 +307,7 @@ mod tests {
             has_full_page_writes: true,
             has_synchronous_standby: false,
             standby_count: 0,
+            has_strict_isolation: false,
         }
     }
 

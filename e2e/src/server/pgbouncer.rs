@@ -12,7 +12,7 @@ use tokio::time::Instant;
 
 use super::{
     ChildProcess, ProgramSpec, free_port,
-    postgres::{PostgresServer, create_temp_dir, path_str, server_user},
+    postgres::{PostgresServer, create_temp_dir, path_str, psql, server_user},
 };
 
 /// How long the pooler may take to start.
@@ -98,6 +98,14 @@ impl PgBouncer {
     /// The port on 127.0.0.1 that clients connect to.
     pub fn port(&self) -> u16 {
         self.port
+    }
+
+    /// Runs SQL through the pooler.
+    ///
+    /// # Panics
+    /// If it fails.
+    pub fn execute(&self, sql: &str) {
+        psql(&self.url(), sql).expect("the SQL succeeds");
     }
 
     /// The connection URL for clients.

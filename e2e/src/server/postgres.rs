@@ -344,7 +344,7 @@ impl Drop for PostgresServer {
 }
 
 /// Runs SQL as the superuser. Returns the rows, or the stderr of `psql`.
-fn psql(url: &str, sql: &str) -> Result<Vec<String>, String> {
+pub(super) fn psql(url: &str, sql: &str) -> Result<Vec<String>, String> {
     let output = client_command(path_str(&bin_dir().join("psql")))
         .args(["-d", url, "-U", "postgres"])
         .args(["-AtqX", "-v", "ON_ERROR_STOP=1", "-c", sql])

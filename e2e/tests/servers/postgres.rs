@@ -38,6 +38,7 @@ mod sidecars;
 mod silent_connections;
 mod slow_commits;
 mod slow_server;
+mod snapshots;
 mod split_pool;
 mod standby_waits;
 mod tls;

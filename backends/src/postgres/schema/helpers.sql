@@ -3,10 +3,17 @@
 -- The server only inlines a SQL function if its body is no more volatile than declared, and if the
 -- function is not declared STRICT while its body is not strict. Any other SQL function is planned
 -- again in every transaction, which takes longer than the call itself.
+--
+-- A function that reads a table must be VOLATILE, which is the default, so that it takes a snapshot
+-- after it has waited for that table. A STABLE one keeps the snapshot of the calling statement, to
+-- which a table looks empty if ALTER TABLE or REPACK has rewritten it in the meantime.
 
 -- Returns the response of a call, unless a sidecar with the SQL of p_revision may not use the schema.
 -- It then fails, which rolls the call back. The check comes after the call, so that it also sees an
 -- upgrade that was committed in the meantime.
+--
+-- It also fails above READ COMMITTED. The whole call then has one snapshot from before its locks,
+-- and could grant a key that is held.
 CREATE OR REPLACE FUNCTION "pawl".check_revision(p_revision integer, p_response text) RETURNS text
 LANGUAGE plpgsql STABLE AS $$
 BEGIN
@@ -14,6 +21,10 @@ BEGIN
     RAISE EXCEPTION 'the schema "pawl" supports revisions % to %, but the sidecar uses revision %',
       "pawl".min_revision(), "pawl".revision(), p_revision
       USING ERRCODE = CASE WHEN p_revision > "pawl".revision() THEN 'PW002' ELSE 'PW001' END;
+  END IF;
+  IF current_setting('transaction_isolation') IN ('repeatable read', 'serializable') THEN
+    RAISE EXCEPTION 'Pawl needs the isolation level read committed, but the transaction has %',
+      current_setting('transaction_isolation') USING ERRCODE = 'PW005';
   END IF;
 
   RETURN p_response;
@@ -37,7 +48,7 @@ LANGUAGE sql IMMUTABLE AS $$ SELECT hashtextextended('"pawl"' || chr(10) || p_sc
 
 -- Returns when an exclusive hold expires, taking its heartbeat into account.
 CREATE OR REPLACE FUNCTION "pawl".ends_at(p_expires_at timestamptz, p_heartbeat bigint) RETURNS timestamptz
-LANGUAGE plpgsql STABLE AS $$
+LANGUAGE plpgsql AS $$
 BEGIN
   IF p_heartbeat IS NULL THEN
     RETURN p_expires_at;

@@ -34,6 +34,8 @@ $$;
 
 -- Returns the number of entries ahead of an attempt that has waited since p_since. If a free key is
 -- reserved for some of them, reserved_until is the earliest expiry among those.
+--
+-- It may be STABLE although it reads a table, because it is inlined into the calling statement.
 CREATE OR REPLACE FUNCTION "pawl".entries_ahead(
   p_id bigint, p_hold uuid, p_shared boolean, p_fifo boolean, p_since timestamptz, p_now timestamptz
 ) RETURNS TABLE (total bigint, reserved_until timestamptz) LANGUAGE sql STABLE AS $$
@@ -44,7 +46,7 @@ $$;
 
 -- Returns the oldest waiter that a hold blocks, as [is_shared, age_ms].
 CREATE OR REPLACE FUNCTION "pawl".wanted(p_id bigint, p_hold uuid, p_shared boolean, p_now timestamptz) RETURNS json
-LANGUAGE plpgsql STABLE AS $$
+LANGUAGE plpgsql AS $$
 BEGIN
   RETURN (
     SELECT json_build_array(w.is_shared, "pawl".milliseconds(p_now - w.since)) FROM "pawl".waiters w
@@ -59,7 +61,7 @@ $$;
 -- It must use the indexes. If all waiters are blocked by one other heartbeat, the statistics would
 -- make the planner read them all.
 CREATE OR REPLACE FUNCTION "pawl".wanted_holds(p_heartbeat bigint, p_now timestamptz) RETURNS json
-LANGUAGE plpgsql STABLE SET enable_seqscan = off AS $$
+LANGUAGE plpgsql SET enable_seqscan = off AS $$
 DECLARE
   v_ids CONSTANT bigint[] := ARRAY(SELECT w.lock_id FROM "pawl".waiters w WHERE w.heartbeat = p_heartbeat AND w.keep_until > p_now);
 BEGIN
@@ -140,7 +142,7 @@ DECLARE
   v_until timestamptz;
   r record;
 BEGIN
-  -- A single statement, so that all of this is from one snapshot.
+  -- A single statement, so that the key and its queue are from one snapshot.
   SELECT l.*, "pawl".ends_at(l.expires_at, l.heartbeat) AS ends_at, w.keep_until - v_now AS entry_left, a.total, a.reserved_until
   INTO r
   FROM "pawl".locks l, "pawl".waiters w, "pawl".entries_ahead(v_id, p_hold, p_shared, p_fifo, w.since, v_now) a

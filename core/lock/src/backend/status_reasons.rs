@@ -16,6 +16,8 @@ pub const TLS_FAILED: &str = "TlsFailed";
 pub const EVICTION_UNSAFE: &str = "EvictionUnsafe";
 /// A transaction pooler is in front of the server, which `mode: Advisory` cannot use.
 pub const POOLER_DETECTED: &str = "PoolerDetected";
+/// Behind a pooler, Postgres runs the sidecar's calls at a stricter level than read committed.
+pub const ISOLATION_UNSAFE: &str = "IsolationUnsafe";
 /// The servers of a Postgres URL are not one cluster with one primary.
 pub const CLUSTER_SPLIT: &str = "ClusterSplit";
 /// Too few replicas confirm writes, or grants do not wait for them, so a failover may lose a lock.

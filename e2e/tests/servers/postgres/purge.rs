@@ -155,30 +155,17 @@ fn an_acquire_that_races_with_the_purge_gets_a_larger_token() {
     let purge = "SELECT pawl.raise_floor(now() + interval '2 days'); \
                  SELECT pawl.purge_keys(10, 'epoch', now() + interval '2 days');";
 
-    for (isolation, call, expected) in [
-        ("READ COMMITTED", fast.clone(), "true"),
-        ("READ COMMITTED", general.clone(), "true"),
-        (
-            "REPEATABLE READ",
-            format!("coalesce({fast}, {general})"),
-            "failed",
-        ),
-    ] {
+    for call in [fast, general] {
         let shifted = ShiftedServer::start();
         let last = shifted.use_key();
         shifted.set_minute(-MINUTES_PER_DAY);
-        shifted.server.sql(&format!(
-            "CREATE FUNCTION is_larger() RETURNS text LANGUAGE plpgsql AS $$ BEGIN \
-             RETURN (({call}::json ->> 'token')::bigint > {last})::text; \
-             EXCEPTION WHEN serialization_failure THEN RETURN 'failed'; END $$"
-        ));
 
         let acquire = format!(
-            "BEGIN ISOLATION LEVEL {isolation}; SELECT FROM pawl.enter_epoch(0) OFFSET 1; \
-             SELECT is_larger(); COMMIT"
+            "SELECT FROM pawl.enter_epoch(0) OFFSET 1; \
+             SELECT ({call}::json ->> 'token')::bigint > {last}"
         );
         let result = run_during_transaction(&shifted.server, purge, &acquire);
-        assert_eq!(result, [expected], "{isolation}: {call}");
+        assert_eq!(result, ["t"], "{call}");
     }
 }
 

@@ -15,7 +15,7 @@ use tempfile::TempDir;
 
 use super::fixture::{
     MODES, as_user, assert_locking_works, config_at, during_transaction, expect_acquire_error,
-    grant_documented_rights, open_backend,
+    grant_documented_rights, open_backend, start_server_with_schema,
 };
 
 const EARLIER: i32 = SCHEMA_REVISION - 1;
@@ -225,6 +225,44 @@ mod essential {
     use pawl_e2e::samples::{FLOOR, read_and_rewrite_lock, read_samples};
 
     use super::*;
+
+    /// The upgrade starts from the SQL that each release has installed.
+    #[tokio::test]
+    async fn a_released_schema_gets_the_new_functions_and_keeps_its_rows() {
+        let functions = "SELECT md5(pg_get_functiondef(oid)), proname FROM pg_proc \
+                         WHERE pronamespace = 'pawl'::regnamespace ORDER BY proname";
+        let rows = [
+            "origin",
+            "locks",
+            "heartbeats",
+            "sharers",
+            "waiters",
+            "abandoned",
+            "marks",
+        ]
+        .map(|table| format!("SELECT t::text FROM pawl.{table} t"))
+        .join(" UNION ALL ")
+            + " UNION ALL SELECT (number, paused_until, token_floor)::text FROM pawl.epochs";
+        let fresh = start_server_with_schema();
+
+        for schema in read_samples("postgres-schema.sql") {
+            let server = PostgresServer::start(PostgresOptions::default());
+            server.sql(&schema);
+            server.sql(include_str!("../../../samples/0.1/postgres.sql"));
+            let released = installed_revision(&server);
+            let before = server.sql(&rows);
+
+            let sidecar = open_backend(config_at(&server.url(), PostgresMode::Row));
+            sidecar.backend.check().await.unwrap();
+
+            assert_eq!(server.sql(functions), fresh.sql(functions));
+            assert_eq!(server.sql(&rows), before);
+            read_and_rewrite_lock(&sidecar, "held").await;
+
+            let old_call = format!("SELECT pawl.check_revision({released}, 'served')");
+            assert_eq!(server.sql(&old_call), ["served"]);
+        }
+    }
 
     #[tokio::test]
     async fn the_samples_survive_an_upgrade_and_keep_their_additions() {

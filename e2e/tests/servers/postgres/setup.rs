@@ -1,19 +1,16 @@
 //! Tests of how Postgres is set up: poolers, roles and the schema. Unsafe or wrong settings are
 //! reported, not worked around.
 
-use std::{cell::Cell, sync::Mutex, time::Duration};
-
-use futures::{StreamExt as _, future::join_all, stream::FuturesUnordered};
+use futures::{StreamExt as _, stream::FuturesUnordered};
 use pawl_backends::postgres::{PostgresMode, SchemaName, schema_sql};
 use pawl_e2e::{
-    harness::{AcquireRequestExt as _, acquire_request, key, release_request, wait_for},
+    harness::{AcquireRequestExt as _, acquire_request, key, wait_for},
     server::{
         pgbouncer::PgBouncer,
         postgres::{PostgresOptions, PostgresServer},
     },
 };
 use pawl_lock::backend::{AcquireResponse, CallOutcome, ErrorCategory};
-use tokio::time::{Instant, sleep};
 
 use super::fixture::{
     AGE_FREE_KEYS, MODES, as_user, assert_locking_works, config_at, expect_acquire_error,
@@ -84,74 +81,6 @@ async fn a_wrong_password_behind_a_pooler_is_a_refused_login() {
         }
         assert_locking_works(as_user(config, "app", "secret")).await;
     }
-}
-
-/// A role may default to repeatable read, which a sidecar cannot change behind a pooler. Calls then
-/// have to be retried more often, but mutual exclusion still holds.
-#[tokio::test]
-async fn another_isolation_level_only_causes_retries() {
-    let server = PostgresServer::start(PostgresOptions::default());
-    assert_locking_works(config_at(&server.url(), PostgresMode::Row)).await;
-    server.sql("ALTER ROLE postgres SET default_transaction_isolation = 'repeatable read'");
-    let pooler = PgBouncer::start(&server, "transaction", 4);
-    let sidecars = [(); 4].map(|()| open_backend(config_at(&pooler.url(), PostgresMode::Row)));
-
-    let holders = Mutex::new(0);
-    let grants = Cell::new(0);
-    let conflicts = Cell::new(0);
-    let increment = |counter: &Cell<u32>| counter.set(counter.get() + 1);
-    let start = Instant::now();
-
-    let workers = sidecars.iter().map(|sidecar| async {
-        // Run until there have been enough grants and at least one conflict.
-        while (grants.get() < 50 || conflicts.get() == 0)
-            && start.elapsed() < Duration::from_secs(30)
-        {
-            let request = acquire_request("fight");
-            match sidecar.backend.acquire(&request).await {
-                Ok(AcquireResponse::Granted(grant)) => {
-                    increment(&grants);
-                    let concurrent = {
-                        let mut holders = holders.lock().unwrap();
-                        *holders += 1;
-                        *holders
-                    };
-                    assert_eq!(concurrent, 1, "the key has two holders");
-                    sleep(Duration::from_millis(1)).await;
-                    *holders.lock().unwrap() -= 1;
-                    while let Err(error) = sidecar
-                        .backend
-                        .release(&release_request(&request, grant.token))
-                        .await
-                    {
-                        assert_eq!(error.category(), ErrorCategory::Unavailable, "{error}");
-                        increment(&conflicts);
-                    }
-                }
-                Ok(AcquireResponse::Busy(_)) => sleep(Duration::from_millis(1)).await,
-                Err(error) => {
-                    assert_eq!(
-                        (error.category(), error.outcome()),
-                        (ErrorCategory::Unavailable, CallOutcome::NotApplied),
-                        "{error}"
-                    );
-                    increment(&conflicts);
-                }
-            }
-        }
-    });
-    join_all(workers).await;
-
-    let grants = grants.get();
-    let conflicts = conflicts.get();
-    assert!(
-        grants >= 50,
-        "only {grants} grants, with {conflicts} conflicts"
-    );
-    assert!(
-        conflicts > 0,
-        "no calls conflicted, so the test proves nothing"
-    );
 }
 
 /// Sidecars that start together on a fresh database create the schema only once. Each uses one
