@@ -54,9 +54,10 @@ pub fn toolchain_command(name: &str) -> Command {
 /// Finds a program by name.
 ///
 /// Searches [this workspace's programs](find_built), the Kubernetes binaries, the bucket servers,
-/// `PATH`, `/usr/sbin` and `/sbin`, in that order.
+/// `PATH`, `/usr/sbin` and `/sbin`, in that order. A second version of a server is named by its
+/// path in `target/programs`.
 pub fn find(name: &str) -> Option<PathBuf> {
-    let bucket_dirs = ["buckets/bin", "azurite/node_modules/.bin"]
+    let bucket_dirs = ["buckets/bin", "azurite/node_modules/.bin", "."]
         .map(|dir| repo_root().join("target/programs").join(dir));
     let search_path = var_os("PATH").unwrap_or_default();
     let system_dirs = ["/usr/sbin", "/sbin"].map(PathBuf::from);

@@ -64,6 +64,15 @@ impl BucketServer {
     /// Starts SeaweedFS. Unlike MinIO, it also enforces the preconditions of deletes, and of writes
     /// to deleted objects.
     pub fn seaweed() -> Self {
+        Self::start_seaweed("weed")
+    }
+
+    /// Starts SeaweedFS 4.09, which checks a precondition and then writes, without a lock.
+    pub fn old_seaweed() -> Self {
+        Self::start_seaweed("old-seaweedfs/bin/weed")
+    }
+
+    fn start_seaweed(program_name: &'static str) -> Self {
         let dir = create_temp_dir();
         let port = free_port();
 
@@ -85,7 +94,7 @@ impl BucketServer {
             dir.path().display()
         );
 
-        Self::start("weed", &arguments, "http", port, dir)
+        Self::start(program_name, &arguments, "http", port, dir)
     }
 
     fn start(

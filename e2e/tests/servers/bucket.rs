@@ -34,7 +34,9 @@ mod conformance;
 mod hardened;
 mod nemesis;
 mod proxy;
+mod races;
 mod sidecars;
+mod stub;
 
 const KEY: &str = "key/a";
 

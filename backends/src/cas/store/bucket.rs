@@ -6,7 +6,7 @@
 //!   same content.
 //! * **There are no notifications.** Waiters poll, and idle holds are not retained.
 //! * **Not every server enforces preconditions**, so the server is [probed](probe) before the first
-//!   write and the first deletion.
+//!   write and the first deletion. Servers with known faults are [recognized by name](server).
 
 use std::{
     sync::{
@@ -41,6 +41,7 @@ mod client;
 mod identity;
 mod probe;
 mod proxy;
+mod server;
 mod transport;
 
 /// The interval between two writes of queue entries to one record. Google Cloud Storage allows only
@@ -107,6 +108,9 @@ pub struct BucketStore {
     floor: CachedFloor,
     /// Set once a probe has shown that the server rejects writes whose precondition fails.
     writes_verified: OnceCell<()>,
+    /// The result of the probe with concurrent creates. A failure is kept too, because a faulty
+    /// server could pass the next race by chance.
+    creates_are_atomic: OnceCell<bool>,
     /// Whether preconditions have their ETag without quotes. That probe decides it.
     unquotes_e_tags: AtomicBool,
     /// The result of the probe for conditional deletes.
@@ -128,6 +132,7 @@ impl Bucket {
             client: BucketClient::new(config),
             floor: CachedFloor::default(),
             writes_verified: OnceCell::new(),
+            creates_are_atomic: OnceCell::new(),
             unquotes_e_tags: AtomicBool::new(false),
             can_delete: OnceCell::new(),
         };

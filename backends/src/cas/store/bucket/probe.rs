@@ -3,6 +3,7 @@
 
 use std::sync::atomic::Ordering;
 
+use futures::future::{join, join_all};
 use object_store::path::Path;
 use pawl_lock::{
     BackendError,
@@ -14,6 +15,8 @@ use super::BucketStore;
 
 /// How often the probe repeats an update that has collided with the probe of another sidecar.
 const MAX_UPDATE_ATTEMPTS: usize = 5;
+/// How many requests of the probe race to create one object.
+const CONCURRENT_CREATES: usize = 8;
 
 impl BucketStore {
     /// Fails if the server does not support conditional writes, and returns a finding if unused
@@ -36,38 +39,88 @@ impl BucketStore {
         })
     }
 
-    /// Fails unless the server refuses to create an object twice and to overwrite a version other
-    /// than the expected one, but accepts the expected one. Only success is cached.
+    /// Fails unless the server enforces the preconditions of writes. Only success is cached.
     pub(super) async fn ensure_conditional_writes(&self) -> Result<(), BackendError> {
+        // The two probes run together, so that the race does not delay a sidecar's first lock.
         let probe = || async {
-            let path = self.scope_path.clone().join("probe");
-            // With no expected version, a write may only create the object.
-            if self.accepts_write(&path, None).await? && self.accepts_write(&path, None).await? {
-                return Err(ignored_precondition_error());
-            }
-
-            // RFC 9110 has quotes in `If-Match`, but Ceph 16 matches an ETag only without them.
-            for unquotes in [false, true] {
-                self.unquotes_e_tags.store(unquotes, Ordering::Relaxed);
-                if self
-                    .accepts_write(&path, Some(&nonexistent_version()))
-                    .await?
-                {
-                    return Err(ignored_precondition_error());
-                }
-                // The cloud providers' own servers are known to accept updates.
-                if self.client.config.endpoint.is_none() || self.accepts_update(&path).await? {
-                    return Ok(());
-                }
-            }
-
-            // No lock could ever be released on this server.
-            let message = "the object store rejected a write with a valid precondition \
-                           (If-Match): use a server that supports conditional writes";
-            Err(BackendError::not_applied(ErrorCategory::Config, message)
-                .with_reason(status_reasons::VERSION_UNSUPPORTED))
+            let (sequential, concurrent) = join(
+                self.probe_sequential_writes(),
+                self.probe_concurrent_creates(),
+            )
+            .await;
+            sequential.and(concurrent)
         };
         self.writes_verified.get_or_try_init(probe).await.copied()
+    }
+
+    /// Fails unless the server refuses to create an object twice and to overwrite a version other
+    /// than the expected one, but accepts the expected one.
+    async fn probe_sequential_writes(&self) -> Result<(), BackendError> {
+        let path = self.scope_path.clone().join("probe");
+        // With no expected version, a write may only create the object.
+        if self.accepts_write(&path, None).await? && self.accepts_write(&path, None).await? {
+            return Err(ignored_precondition_error());
+        }
+
+        // RFC 9110 has quotes in `If-Match`, but Ceph 16 matches an ETag only without them.
+        for unquotes in [false, true] {
+            self.unquotes_e_tags.store(unquotes, Ordering::Relaxed);
+            if self
+                .accepts_write(&path, Some(&nonexistent_version()))
+                .await?
+            {
+                return Err(ignored_precondition_error());
+            }
+            // The cloud providers' own servers are known to accept updates.
+            if self.client.config.endpoint.is_none() || self.accepts_update(&path).await? {
+                return Ok(());
+            }
+        }
+
+        // No lock could ever be released on this server.
+        let message = "the object store rejected a write with a valid precondition \
+                       (If-Match): use a server that supports conditional writes";
+        Err(BackendError::not_applied(ErrorCategory::Config, message)
+            .with_reason(status_reasons::VERSION_UNSUPPORTED))
+    }
+
+    /// Fails if the server lets several concurrent requests create one object. The cloud providers'
+    /// own servers are known not to.
+    async fn probe_concurrent_creates(&self) -> Result<(), BackendError> {
+        let (scheme, _) = self.client.scheme_and_bucket();
+        if scheme != "s3" || self.client.config.endpoint.is_none() {
+            return Ok(());
+        }
+
+        let race = || async {
+            let path = self.unique_probe_path();
+            let creates = (0..CONCURRENT_CREATES).map(|_| self.accepts_write(&path, None));
+            let results = join_all(creates).await;
+
+            // Locks work without the permission to delete.
+            drop(self.delete_object(&path, None).await);
+
+            // If the race has a winner, a server may well throttle the others.
+            match results.iter().filter(|it| matches!(it, Ok(true))).count() {
+                0 => results.into_iter().find(Result::is_err).unwrap_or(Ok(true)),
+                winners => Ok(winners == 1),
+            }
+        };
+        if *self.creates_are_atomic.get_or_try_init(race).await? {
+            return Ok(());
+        }
+
+        let message = "the object store let several concurrent writes create one object \
+                       (If-None-Match), so a key could have two holders: use a server whose \
+                       conditional writes are atomic, and restart the sidecar";
+        Err(BackendError::not_applied(ErrorCategory::Unsafe, message)
+            .with_reason(status_reasons::VERSION_UNSUPPORTED))
+    }
+
+    /// Returns the path of an object that no other probe uses.
+    fn unique_probe_path(&self) -> Path {
+        let name = format!("probe.{:x}", rand::random::<u64>());
+        self.scope_path.clone().join(name)
     }
 
     /// Returns whether the server accepts a write that expects the object's current version.
@@ -105,10 +158,7 @@ impl BucketStore {
             // This decides the form of the preconditions.
             self.ensure_conditional_writes().await?;
 
-            let path = self
-                .scope_path
-                .clone()
-                .join(format!("probe.{:x}", rand::random::<u64>()));
+            let path = self.unique_probe_path();
 
             // Check the permission to delete first. Without it, the probe's object would be left
             // behind.

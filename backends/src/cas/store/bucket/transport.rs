@@ -22,7 +22,7 @@ use pawl_lock::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{identity::IdentityHosts, proxy::ProxyConnector};
+use super::{identity::IdentityHosts, proxy::ProxyConnector, server};
 use crate::{
     ValueSource,
     cas::server_clock::ServerClock,
@@ -140,6 +140,11 @@ impl BucketTransport {
 
         let is_bucket = server_clock.is_some();
         let is_write = request.method() == Method::PUT;
+        let outcome = if request.method().is_safe() {
+            CallOutcome::NotApplied
+        } else {
+            CallOutcome::Unknown
+        };
         let client = self.connections.connection().await?;
         let timing = server_clock.map(|clock| (clock, clock.start_request()));
         let request = send_request(&client, request);
@@ -148,6 +153,11 @@ impl BucketTransport {
             result.map_err(|error| pool::transport_error(&server, &*error, tls_explanation))?;
         if let Some((clock, sent_at)) = timing {
             clock.observe_date(sent_at, response.headers());
+        }
+
+        // Each response is checked, because one endpoint may lead to several servers.
+        if is_bucket {
+            server::check(response.headers()).map_err(|error| error.with_outcome(outcome))?;
         }
 
         classify_response(&server, is_bucket, is_write, &response).map_or(Ok(response), Err)
