@@ -26,7 +26,7 @@ use pawl_lock::{
     backend::{
         AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendProfile,
         CallOutcome, ErrorCategory, EventHandler, Finding, KeyInspection, ReleaseRequest,
-        ReleaseResponse, RenewRequest, RenewResponse, status_reasons,
+        ReleaseResponse, RenewRequest, RenewResponse, SafetyClass, status_reasons,
     },
     mark::{Mark, MarkRequest, MarkResponse},
     record::{
@@ -376,6 +376,10 @@ impl<S: Store> CasBackend<S> {
 impl<S: Store> Backend for CasBackend<S> {
     fn profile(&self) -> BackendProfile {
         S::PROFILE
+    }
+
+    fn safety_class(&self) -> SafetyClass {
+        self.store.safety_class()
     }
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<AcquireResponse, BackendError> {

@@ -5,7 +5,7 @@ use std::{future::Future, time::Duration};
 
 use pawl_lock::{
     BackendError, Instant, Key, Ttl,
-    backend::{BackendProfile, Finding},
+    backend::{BackendProfile, Finding, SafetyClass},
     record::{LockRecord, RecordCodec as _, RecordVersion, heartbeat::HeartbeatId},
 };
 use sha2::{Digest as _, Sha256};
@@ -394,6 +394,11 @@ pub trait Store: Send + Sync + 'static {
     /// Returns how long the record of a free key must go unwritten before a sweep may delete it.
     fn unused_after(&self) -> Duration {
         Duration::from_mins(2)
+    }
+
+    /// See [`pawl_lock::Backend::safety_class`].
+    fn safety_class(&self) -> SafetyClass {
+        Self::PROFILE.class
     }
 
     /// Checks the server's health and configuration. See [`pawl_lock::Backend::check`].

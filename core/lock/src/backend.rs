@@ -52,6 +52,11 @@ pub trait Backend: Send + Sync + 'static {
     /// Returns the backend's properties, which never change.
     fn profile(&self) -> BackendProfile;
 
+    /// Returns the profile's class, or a weaker one once the server has turned out to have that.
+    fn safety_class(&self) -> SafetyClass {
+        self.profile().class
+    }
+
     /// Requests a hold.
     ///
     /// The hold is granted if all of the following are true:

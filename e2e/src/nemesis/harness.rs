@@ -138,7 +138,7 @@ impl BackendServers {
                 let sync_limit = 10;
                 Self::Zookeeper(ZookeeperEnsemble::start(tick, sync_limit))
             }
-            BackendSetup::Bucket => Self::Bucket(BucketServer::minio(None)),
+            BackendSetup::Bucket => Self::Bucket(BucketServer::seaweed()),
             BackendSetup::Kubernetes => Self::Kubernetes(KubernetesServer::start()),
         }
     }

@@ -35,7 +35,7 @@ pub enum BackendSetup {
     Zookeeper,
     /// Lease objects in a Kubernetes API server.
     Kubernetes,
-    /// A MinIO bucket.
+    /// A SeaweedFS bucket.
     Bucket,
 }
 

@@ -254,6 +254,7 @@ pub fn config(port: u16, scope: &Scope) -> BucketConfig {
         server_side_encryption: None,
         kms_key_id: None,
         checksum: None,
+        requires_safe_class: false,
         identity_hosts: None,
         login: Arc::new(move || Ok(Some(login.clone()))),
         identity_tls: Arc::clone(&tls),

@@ -32,6 +32,7 @@ mod ceph;
 mod clocks;
 mod conformance;
 mod hardened;
+mod minio;
 mod nemesis;
 mod proxy;
 mod races;
@@ -262,7 +263,8 @@ async fn unused_objects_are_deleted_only_if_the_server_supports_conditional_dele
     let minio = BucketServer::minio(None);
     let seaweed = BucketServer::seaweed();
     let mut sidecars = Vec::new();
-    for (server, expected) in [(&minio, &["SweepForbidden"][..]), (&seaweed, &[])] {
+    let minio_findings = ["SweepForbidden", "PreconditionsUnsafe"];
+    for (server, expected) in [(&minio, &minio_findings[..]), (&seaweed, &[])] {
         let a = spawn_backend(BucketConfig {
             unused_after: Duration::from_secs(2),
             ..config(server.port())

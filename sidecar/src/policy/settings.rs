@@ -95,6 +95,8 @@ pub fn settings(
         requires_token: sidecar.auth == AuthMode::Token,
         backend: BackendConfig {
             spec: with_resolved_endpoint(backend.clone())?,
+            requires_safe_class: *purpose == pawl_crds::Purpose::Correctness
+                && backend.bucket.is_some(),
             policy: name.clone(),
             namespace: namespace.clone(),
             scope,

@@ -21,7 +21,7 @@ use object_store::{Error, ObjectStoreExt as _, PutMode, UpdateVersion, path::Pat
 use pawl_kit::clock::Clock;
 use pawl_lock::{
     BackendError,
-    backend::{BackendProfile, Finding},
+    backend::{BackendProfile, Finding, SafetyClass},
     record::RecordVersion,
 };
 use tokio::sync::OnceCell;
@@ -69,6 +69,8 @@ pub struct BucketConfig {
     pub kms_key_id: Option<String>,
     /// The algorithm of the checksum that is sent with writes to S3, such as `SHA256`.
     pub checksum: Option<String>,
+    /// Whether a server is refused if it turns out not to be of the class Safe.
+    pub requires_safe_class: bool,
     /// The credentials. If there are none, the cloud identity from the environment is used.
     pub login: ValueSource<Option<Login>>,
     /// The only servers that may receive that identity, or `None` if the endpoint is trusted.
@@ -240,6 +242,10 @@ impl Store for BucketStore {
     const PROFILE: BackendProfile = BackendProfile::BUCKET;
     const READS_FIRST: bool = true;
 
+    fn safety_class(&self) -> SafetyClass {
+        self.client.server_check.safety_class()
+    }
+
     fn queue_write_interval(&self) -> Duration {
         QUEUE_WRITE_INTERVAL
     }
@@ -347,6 +353,7 @@ impl Store for BucketStore {
         self.client.reload_if_changed();
         self.floor.refresh(self).await?;
         let mut findings = self.check_preconditions().await?;
+        findings.extend(self.client.server_check.finding());
         findings.extend(self.client.server_clock.finding());
         Ok(findings)
     }

@@ -37,6 +37,9 @@ pub const SCHEMA_UNTRUSTED: &str = "SchemaUntrusted";
 pub const RECOVERING: &str = "Recovering";
 /// A bucket demands other encryption headers or a checksum, or cannot use the encryption key.
 pub const WRITE_REJECTED: &str = "WriteRejected";
+/// A bucket's server may ignore the preconditions of writes. With the purpose `Efficiency`, this is
+/// only a warning.
+pub const PRECONDITIONS_UNSAFE: &str = "PreconditionsUnsafe";
 /// The server has run out of memory, connections or disk space.
 pub const BACKEND_FULL: &str = "BackendFull";
 

@@ -124,6 +124,7 @@ pub(super) fn open_bucket(
         server_side_encryption: server_side_encryption.clone(),
         kms_key_id: kms_key_id.clone(),
         checksum: checksum.clone(),
+        requires_safe_class: config.requires_safe_class,
         login: login_source(secrets, credentials_secret_ref.as_ref())?,
         identity_hosts: identity_hosts(spec, trust)?,
         identity_tls: tls_source(secrets, identity_tls)?,

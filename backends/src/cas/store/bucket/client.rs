@@ -16,6 +16,7 @@ use pawl_lock::{
 
 use super::{
     BucketConfig,
+    server::ServerCheck,
     transport::{BucketTransport, Destination},
 };
 use crate::{Login, cas::server_clock::ServerClock, connection::pool::error_chain};
@@ -26,6 +27,7 @@ type SharedObjectStore = Arc<dyn ObjectStore>;
 pub(super) struct BucketClient {
     pub(super) config: BucketConfig,
     pub(super) server_clock: Arc<ServerClock>,
+    pub(super) server_check: Arc<ServerCheck>,
     /// The current client, and the fingerprint of the secret files that it was built from.
     cached: Mutex<Option<(Option<Fingerprint>, SharedObjectStore)>>,
 }
@@ -34,6 +36,7 @@ impl BucketClient {
     pub(super) fn new(config: BucketConfig) -> Self {
         Self {
             server_clock: Arc::new(ServerClock::new(config.clock.clone())),
+            server_check: Arc::new(ServerCheck::new(config.requires_safe_class)),
             config,
             cached: Mutex::new(None),
         }
@@ -99,6 +102,7 @@ impl BucketClient {
         let transport = self.transport(Destination::Bucket {
             name: bucket.to_owned(),
             server_clock: Arc::clone(&self.server_clock),
+            server_check: Arc::clone(&self.server_check),
             allowed_hosts: identity_hosts.filter(|_| login.is_none()),
         });
 

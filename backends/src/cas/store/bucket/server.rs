@@ -1,19 +1,70 @@
 //! Recognizes servers by their `Server` header, if they have a fault that a probe may not see.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use http::{HeaderMap, header};
 use pawl_lock::{
     BackendError,
-    backend::{ErrorCategory, status_reasons},
+    backend::{ErrorCategory, Finding, SafetyClass, status_reasons},
 };
 
 /// The first version of SeaweedFS that locks an object from the check of a precondition until the
 /// write.
 const MIN_SEAWEEDFS_VERSION: (u32, u32) = (4, 18);
 
-/// Fails if a response comes from a server that must not be used.
-pub(super) fn check(headers: &HeaderMap) -> Result<(), BackendError> {
-    let name = headers.get(header::SERVER).and_then(|it| it.to_str().ok());
-    check_seaweedfs_version(name.unwrap_or_default())
+/// See <https://github.com/minio/minio/issues/21603>. No response tells how many drives it has.
+const MINIO_FAULT: &str = "MinIO ignores write preconditions while too few of an object's drives \
+                           respond, so a key could have two holders";
+
+/// Decides from its responses whether a bucket's server may be used, and which class it has.
+pub(super) struct ServerCheck {
+    requires_safe_class: bool,
+    /// Whether any response has come from MinIO.
+    is_minio: AtomicBool,
+}
+
+impl ServerCheck {
+    pub(super) const fn new(requires_safe_class: bool) -> Self {
+        Self {
+            requires_safe_class,
+            is_minio: AtomicBool::new(false),
+        }
+    }
+
+    /// Fails if a response comes from a server that must not be used.
+    pub(super) fn observe(&self, headers: &HeaderMap) -> Result<(), BackendError> {
+        let name = headers.get(header::SERVER).and_then(|it| it.to_str().ok());
+        let name = name.unwrap_or_default();
+        if !name.starts_with("MinIO") {
+            return check_seaweedfs_version(name);
+        }
+
+        self.is_minio.store(true, Ordering::Relaxed);
+        if !self.requires_safe_class {
+            return Ok(());
+        }
+
+        let message = format!(
+            "{MINIO_FAULT}, and Correctness requires the class Safe: use another server, or set \
+             purpose: Efficiency if a second holder only repeats work"
+        );
+        Err(BackendError::not_applied(ErrorCategory::Unsafe, message)
+            .with_reason(status_reasons::PRECONDITIONS_UNSAFE))
+    }
+
+    pub(super) fn safety_class(&self) -> SafetyClass {
+        if self.is_minio.load(Ordering::Relaxed) {
+            SafetyClass::BestEffort
+        } else {
+            SafetyClass::Safe
+        }
+    }
+
+    /// Returns a warning if the server is not of the class Safe.
+    pub(super) fn finding(&self) -> Option<Finding> {
+        let warning = || Finding::warning(status_reasons::PRECONDITIONS_UNSAFE, MINIO_FAULT);
+        self.is_minio.load(Ordering::Relaxed).then(warning)
+    }
 }
 
 /// Fails if `name` is that of an old SeaweedFS, such as `SeaweedFS 30GB 4.09`.

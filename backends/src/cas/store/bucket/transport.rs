@@ -22,7 +22,7 @@ use pawl_lock::{
 };
 use tokio_util::sync::CancellationToken;
 
-use super::{identity::IdentityHosts, proxy::ProxyConnector, server};
+use super::{identity::IdentityHosts, proxy::ProxyConnector, server::ServerCheck};
 use crate::{
     ValueSource,
     cas::server_clock::ServerClock,
@@ -62,6 +62,7 @@ pub(super) enum Destination {
     Bucket {
         name: String,
         server_clock: Arc<ServerClock>,
+        server_check: Arc<ServerCheck>,
         /// The only allowed servers, if the requests carry the process's identity.
         allowed_hosts: Option<IdentityHosts>,
     },
@@ -156,8 +157,9 @@ impl BucketTransport {
         }
 
         // Each response is checked, because one endpoint may lead to several servers.
-        if is_bucket {
-            server::check(response.headers()).map_err(|error| error.with_outcome(outcome))?;
+        if let Destination::Bucket { server_check, .. } = &self.destination {
+            let result = server_check.observe(response.headers());
+            result.map_err(|error| error.with_outcome(outcome))?;
         }
 
         classify_response(&server, is_bucket, is_write, &response).map_or(Ok(response), Err)
