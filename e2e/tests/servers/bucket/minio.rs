@@ -7,7 +7,10 @@ use pawl_e2e::{
     server::bucket::{self, BucketServer, CREDENTIALS_ENV},
     sidecar::SidecarProcess,
 };
+use pawl_lock::backend::ErrorCategory;
 use serde_json::{Value, json};
+
+use super::{assert_refused, config};
 
 fn spec(server: &BucketServer, purpose: &str) -> Value {
     let endpoint = format!("http://127.0.0.1:{}", server.port());
@@ -71,4 +74,14 @@ async fn minio_is_best_effort_and_refused_for_correctness() {
     )
     .await;
     assert_lock_is_refused(&sidecar).await;
+}
+
+#[tokio::test]
+async fn a_bucket_at_its_quota_is_full() {
+    let server = BucketServer::minio(None);
+    let path = "/../minio/admin/v3/set-bucket-quota?bucket=locks";
+    let quota = json!({"quota": 1, "size": 1, "quotatype": "hard"});
+    server.request("PUT", path, &quota.to_string()).unwrap();
+
+    assert_refused(config(server.port()), ErrorCategory::Full, "out of space").await;
 }

@@ -229,7 +229,7 @@ fn classify_response(
         | (409, "ConditionalRequestConflict" | "OperationAborted" | "BlobAlreadyExists") => {
             return None;
         }
-        (507, _) => {
+        (507, _) | (_, "XMinioAdminBucketQuotaExceeded") => {
             return Some(BackendError::not_applied(
                 ErrorCategory::Full,
                 message("is out of space"),
