@@ -38,6 +38,7 @@ mod proxy;
 mod races;
 mod sidecars;
 mod stub;
+mod tokens;
 
 const KEY: &str = "key/a";
 

@@ -42,6 +42,7 @@ mod identity;
 mod probe;
 mod proxy;
 mod server;
+mod tokens;
 mod transport;
 
 /// The interval between two writes of queue entries to one record. Google Cloud Storage allows only

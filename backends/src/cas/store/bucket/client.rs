@@ -17,9 +17,10 @@ use pawl_lock::{
 use super::{
     BucketConfig,
     server::ServerCheck,
-    transport::{BucketTransport, Destination},
+    tokens::TokenRefresh,
+    transport::{self, BucketTransport, Destination},
 };
-use crate::{Login, cas::server_clock::ServerClock, connection::pool::error_chain};
+use crate::{Login, cas::server_clock::ServerClock};
 
 type SharedObjectStore = Arc<dyn ObjectStore>;
 
@@ -28,6 +29,7 @@ pub(super) struct BucketClient {
     pub(super) config: BucketConfig,
     pub(super) server_clock: Arc<ServerClock>,
     pub(super) server_check: Arc<ServerCheck>,
+    token_refresh: Arc<TokenRefresh>,
     /// The current client, and the fingerprint of the secret files that it was built from.
     cached: Mutex<Option<(Option<Fingerprint>, SharedObjectStore)>>,
 }
@@ -37,6 +39,7 @@ impl BucketClient {
         Self {
             server_clock: Arc::new(ServerClock::new(config.clock.clone())),
             server_check: Arc::new(ServerCheck::new(config.requires_safe_class)),
+            token_refresh: Arc::new(TokenRefresh::new(config.clock.clone())),
             config,
             cached: Mutex::new(None),
         }
@@ -81,10 +84,8 @@ impl BucketClient {
     pub(super) fn convert_error(&self, error: &Error) -> BackendError {
         self.reload_if_changed();
 
-        // The transport's errors are already classified, and `object_store` has only wrapped them.
-        let transport_error =
-            error_chain(error).find_map(|cause| cause.downcast_ref::<BackendError>());
-        transport_error.cloned().unwrap_or_else(|| {
+        let classified = transport::find_error(error).map(|it| self.token_refresh.explain(it));
+        classified.unwrap_or_else(|| {
             let message = format!(
                 "unexpected response from {}: check the endpoint and credentials ({error})",
                 self.config.url
@@ -134,7 +135,8 @@ impl BucketClient {
         if login.is_none() {
             let transport = self.transport(Destination::IdentityService);
             let identity = builder.clone().with_http_connector(transport).build()?;
-            builder = builder.with_credentials(Arc::clone(identity.credentials()));
+            let tokens = self.token_refresh.with_fallback(identity.credentials());
+            builder = builder.with_credentials(tokens);
         }
         if let Some(endpoint) = &self.config.endpoint {
             builder = builder.with_base_url(endpoint);
@@ -160,7 +162,8 @@ impl BucketClient {
         if login.is_none() {
             let transport = self.transport(Destination::IdentityService);
             let identity = builder.clone().with_http_connector(transport).build()?;
-            builder = builder.with_credentials(Arc::clone(identity.credentials()));
+            let tokens = self.token_refresh.with_fallback(identity.credentials());
+            builder = builder.with_credentials(tokens);
         }
         Ok(builder.with_endpoint(endpoint))
     }
@@ -179,7 +182,8 @@ impl BucketClient {
         if login.is_none() {
             let transport = self.transport(Destination::IdentityService);
             let identity = builder.clone().with_http_connector(transport).build()?;
-            builder = builder.with_credentials(Arc::clone(identity.credentials()));
+            let tokens = self.token_refresh.with_fallback(identity.credentials());
+            builder = builder.with_credentials(tokens);
         }
 
         let config = &self.config;

@@ -182,6 +182,11 @@ impl BucketTransport {
     }
 }
 
+/// Returns the transport's own error, if that is what `object_store` has wrapped.
+pub(super) fn find_error(error: &object_store::Error) -> Option<BackendError> {
+    pool::error_chain(error).find_map(|cause| cause.downcast_ref().cloned())
+}
+
 /// Sends a request. If it is a write and is rejected, its connection is not reused.
 async fn send_request(
     client: &PooledClient,
@@ -235,7 +240,8 @@ fn classify_response(
                 message("is out of space"),
             ));
         }
-        (408 | 429 | 499 | 500 | 502.., _) | (_, "RequestTimeout" | "IncompleteBody") => {
+        (408 | 429 | 499 | 500 | 502.., _)
+        | (_, "RequestTimeout" | "IncompleteBody" | "IDPCommunicationError") => {
             return Some(BackendError::new(
                 ErrorCategory::Unavailable,
                 CallOutcome::Unknown,
