@@ -33,6 +33,7 @@ mod client;
 mod config;
 mod errors;
 mod lease;
+mod startup;
 mod watch;
 
 /// A backend that stores its locks in the Leases of one namespace.
@@ -46,6 +47,7 @@ pub struct KubernetesStore {
     floor: CachedFloor,
     server_clock: ServerClock,
     permission_cache: check::PermissionCache,
+    last_outage: startup::LastOutage,
 }
 
 impl Kubernetes {
@@ -58,6 +60,7 @@ impl Kubernetes {
             floor: CachedFloor::default(),
             server_clock: ServerClock::new(clock.clone()),
             permission_cache: check::PermissionCache::default(),
+            last_outage: startup::LastOutage::new(clock.clone()),
             config,
         };
         Self::new(store, clock)

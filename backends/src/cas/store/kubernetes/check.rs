@@ -7,7 +7,7 @@ use futures::future::try_join_all;
 use parking_lot::Mutex;
 use pawl_lock::{
     BackendError, Instant,
-    backend::{CallOutcome, ErrorCategory, Finding},
+    backend::{ErrorCategory, Finding},
 };
 use serde_json::{Value, json};
 
@@ -67,11 +67,8 @@ impl KubernetesStore {
                 "the service account cannot {verbs} leases.coordination.k8s.io in namespace \
                  {namespace}: {ROLE_BINDING_REMEDY}"
             );
-            return Err(BackendError::new(
-                ErrorCategory::Config,
-                CallOutcome::NotApplied,
-                message,
-            ));
+            let denial = BackendError::not_applied(ErrorCategory::Config, message);
+            return Err(self.last_outage.explain_denial(denial));
         }
 
         // A missing permission explains a failed read better than the read's own error, so that

@@ -1,6 +1,6 @@
 //! Sends requests to the API server.
 
-use std::time::Duration;
+use std::{error::Error as StdError, time::Duration};
 
 use http::{Method, Request, StatusCode, header};
 use k8s_openapi::{List, api::coordination::v1::Lease};
@@ -70,7 +70,6 @@ impl KubernetesStore {
         // `RequestBudget::admit`.
         budget.check_retry_after(clock.now(), MAX_RENEWAL_DELAY)?;
 
-        let namespace = self.config.namespace.as_str();
         let lease_url = self.lease_url(path);
         let (method, url) = match operation {
             ApiOperation::Get | ApiOperation::List | ApiOperation::Watch => {
@@ -97,7 +96,7 @@ impl KubernetesStore {
         let sent_at = self.server_clock.start_request();
         let result =
             pool::complete_request(&client, client.send(request), MAX_RESPONSE_BYTES).await;
-        let response = result.map_err(|error| errors::from_transport_error(&*error))?;
+        let response = result.map_err(|error| self.transport_error(&*error))?;
         self.server_clock.observe_date(sent_at, response.headers());
 
         let retry_after = response.headers().get(header::RETRY_AFTER);
@@ -119,12 +118,36 @@ impl KubernetesStore {
                     .with_source(error)
                 })
             }
-            status => Err(errors::from_response(
-                status,
-                response.body(),
-                operation,
-                namespace,
-            )),
+            status => Err(self.response_error(status, response.body(), operation)),
+        }
+    }
+
+    /// Converts the error of a request that got no response, and notes an outage.
+    pub(super) fn transport_error(&self, error: &(dyn StdError + 'static)) -> BackendError {
+        let error = errors::from_transport_error(error);
+        if error.category() == ErrorCategory::Connection {
+            self.last_outage.record();
+        }
+        error
+    }
+
+    /// Converts a response that is neither a success nor a conflict, and notes an outage.
+    pub(super) fn response_error(
+        &self,
+        status: StatusCode,
+        body: &[u8],
+        operation: ApiOperation,
+    ) -> BackendError {
+        if status.is_server_error() {
+            self.last_outage.record();
+        }
+
+        let error = errors::from_response(status, body, operation, self.config.namespace.as_str());
+        // The health check passes without reviews, so a denied one must not fail it.
+        if status == StatusCode::FORBIDDEN && operation != ApiOperation::Review {
+            self.last_outage.explain_denial(error)
+        } else {
+            error
         }
     }
 

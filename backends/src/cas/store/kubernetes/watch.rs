@@ -165,7 +165,7 @@ impl KubernetesStore {
                 kube::Error::Api(status) if status.code < 500 => {
                     BackendError::not_applied(ErrorCategory::Config, status.message)
                 }
-                error => errors::from_transport_error(&error),
+                error => self.transport_error(&error),
             }),
             () = client.out_of_use() => Ok(()),
             () = sleep(WATCH_TIMEOUT) => Ok(()),
