@@ -56,6 +56,8 @@ struct ProxyContext {
 #[derive(Default)]
 struct ApiProxyState {
     injected_error: Option<InjectedError>,
+    /// Only requests whose query contains this get the error.
+    failing_query: &'static str,
     counts: BTreeMap<String, u32>,
     read_paths: BTreeSet<String>,
     /// The resource whose writes are withheld.
@@ -118,6 +120,11 @@ impl ApiProxy {
     /// Responds to all further requests with this error. `None` resumes normal forwarding.
     pub fn set_error(&self, error: Option<InjectedError>) {
         self.shared.state().injected_error = error;
+    }
+
+    /// Limits errors to the requests whose query contains `text`, such as `watch=`.
+    pub fn limit_errors_to(&self, text: &'static str) {
+        self.shared.state().failing_query = text;
     }
 
     /// Withholds all further writes to a resource such as `configmaps`: the proxy neither forwards
@@ -195,11 +202,8 @@ async fn handle_request(
     shared: Arc<ProxyContext>,
     sender: Arc<tokio::sync::Mutex<SendRequest<Incoming>>>,
 ) -> Result<BoxedResponse, hyper::Error> {
-    let is_watch = request
-        .uri()
-        .query()
-        .is_some_and(|query| query.contains("watch="));
-    let method = if is_watch {
+    let query = request.uri().query().unwrap_or_default();
+    let method = if query.contains("watch=") {
         "WATCH"
     } else {
         request.method().as_str()
@@ -210,7 +214,9 @@ async fn handle_request(
         if method == "GET" {
             state.read_paths.insert(request.uri().path().to_owned());
         }
-        (state.injected_error, state.withheld_resource)
+        let is_failing = query.contains(state.failing_query);
+        let error = state.injected_error.filter(|_| is_failing);
+        (error, state.withheld_resource)
     };
 
     let path = request.uri().path();

@@ -202,6 +202,34 @@ async fn retry_after_is_honoured() {
     assert_busy(acquired);
 }
 
+/// An API server whose watch cache is not ready throttles only lists and watches.
+#[tokio::test]
+async fn retry_after_on_a_list_pauses_only_lists() {
+    let namespace = TestNamespace::new(shared_server()).await;
+    let api_proxy = ApiProxy::start(namespace.server).await;
+    api_proxy.limit_errors_to("limit=");
+    api_proxy.set_error(Some(InjectedError {
+        status: 429,
+        retry_after: Some(50),
+        is_applied: false,
+    }));
+    let a = namespace.spawn_backend_behind(&api_proxy);
+
+    // Sweeps and watches start with a list.
+    a.expect_granted(&attempt(Duration::from_mins(1))).await;
+    let is_listed = async || {
+        let paths = api_proxy.take_read_paths();
+        paths.iter().any(|path| path.ends_with("/leases"))
+    };
+    wait_for("a list").until(&is_listed).await;
+
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    api_proxy.take_read_paths();
+    a.expect_busy(&attempt(MIN_TTL)).await;
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    assert!(!is_listed().await);
+}
+
 /// The deadline is only about 50 ms before the end of the ttl. On a busy machine, the sidecar can
 /// wait longer than that for a CPU.
 mod alone {

@@ -9,6 +9,8 @@ use parking_lot::Mutex;
 use pawl_kit::clock::Clock;
 use pawl_lock::{BackendError, Instant, backend::ErrorCategory};
 
+use super::errors::ApiOperation;
+
 /// The sustained interval between two attempts of a sidecar, which allows 25 per second.
 const ATTEMPT_INTERVAL: Duration = Duration::from_millis(40);
 /// How many attempts may run ahead of the sustained rate after an idle period.
@@ -17,8 +19,8 @@ const MAX_BURST: u32 = 100;
 /// that the caller learns the true reason.
 const MAX_WAIT: Duration = Duration::from_millis(1500);
 /// The maximum time for which a `Retry-After` header blocks renewals and releases.
-pub(super) const MAX_RENEWAL_DELAY: Duration = Duration::from_secs(1);
-/// The maximum time for which a `Retry-After` header blocks new attempts.
+const MAX_RENEWAL_DELAY: Duration = Duration::from_secs(1);
+/// The maximum time for which a `Retry-After` header blocks new attempts and lists.
 const MAX_ATTEMPT_DELAY: Duration = Duration::from_mins(1);
 
 /// A rate limit that also honors the server's `Retry-After` header.
@@ -32,15 +34,22 @@ struct BudgetState {
     /// When the next attempt would be due at the sustained rate. The mutex is fair, so attempts are
     /// admitted in order of arrival.
     next_due: tokio::sync::Mutex<Instant>,
-    /// When the latest `Retry-After` header was received, and its value.
-    retry_after: Mutex<(Instant, Duration)>,
+    /// The pause of all requests.
+    retry_after: RetryAfter,
+    /// The pause of lists, with which watches start too. A server whose watch cache is not ready
+    /// throttles only those.
+    list_retry_after: RetryAfter,
 }
+
+/// When the latest `Retry-After` header was received, and its value.
+#[derive(Default)]
+struct RetryAfter(Mutex<(Instant, Duration)>);
 
 impl RequestBudget {
     /// Waits until the rate limit admits an attempt or a piece of background work. Fails while a
     /// `Retry-After` delay is in effect, and after [`MAX_WAIT`]. Cancel safe.
     pub(super) async fn admit(&self, clock: &Clock) -> Result<(), BackendError> {
-        self.check_retry_after(clock.now(), MAX_ATTEMPT_DELAY)?;
+        self.0.retry_after.check(clock.now(), MAX_ATTEMPT_DELAY)?;
 
         tokio::select! {
             biased;
@@ -62,13 +71,38 @@ impl RequestBudget {
         *due = clock.now().max(*due).saturating_add(ATTEMPT_INTERVAL);
     }
 
-    /// Fails while the server's `Retry-After` delay, capped at `max_delay`, is in effect.
+    /// Fails while a `Retry-After` delay keeps a request from being sent. New attempts have also
+    /// passed the longer delay in [`Self::admit`].
     pub(super) fn check_retry_after(
         &self,
+        operation: ApiOperation,
         now: Instant,
-        max_delay: Duration,
     ) -> Result<(), BackendError> {
-        let (received_at, delay) = *self.0.retry_after.lock();
+        if operation == ApiOperation::List {
+            self.0.list_retry_after.check(now, MAX_ATTEMPT_DELAY)?;
+        }
+        self.0.retry_after.check(now, MAX_RENEWAL_DELAY)
+    }
+
+    /// Records a `Retry-After` header that was received at `now`.
+    pub(super) fn record_retry_after(
+        &self,
+        operation: ApiOperation,
+        now: Instant,
+        delay: Duration,
+    ) {
+        let pause = match operation {
+            ApiOperation::List | ApiOperation::Watch => &self.0.list_retry_after,
+            _ => &self.0.retry_after,
+        };
+        *pause.0.lock() = (now, delay);
+    }
+}
+
+impl RetryAfter {
+    /// Fails while the delay, capped at `max_delay`, is in effect.
+    fn check(&self, now: Instant, max_delay: Duration) -> Result<(), BackendError> {
+        let (received_at, delay) = *self.0.lock();
         let remaining = received_at
             .saturating_add(delay.min(max_delay))
             .saturating_since(now);
@@ -83,11 +117,6 @@ impl RequestBudget {
             ErrorCategory::Unavailable,
             message,
         ))
-    }
-
-    /// Records a `Retry-After` header that was received at `now`.
-    pub(super) fn record_retry_after(&self, now: Instant, delay: Duration) {
-        *self.0.retry_after.lock() = (now, delay);
     }
 }
 

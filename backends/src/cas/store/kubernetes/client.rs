@@ -16,7 +16,6 @@ use tower::{BoxError, ServiceBuilder};
 
 use super::{
     ApiAccess, KubernetesStore,
-    budget::MAX_RENEWAL_DELAY,
     errors::{self, ApiOperation},
 };
 use crate::{
@@ -65,10 +64,7 @@ impl KubernetesStore {
     ) -> Result<Option<T>, BackendError> {
         let budget = &self.config.budget;
         let clock = &self.config.clock;
-
-        // Every request obeys this short delay. New attempts have also passed the longer one in
-        // `RequestBudget::admit`.
-        budget.check_retry_after(clock.now(), MAX_RENEWAL_DELAY)?;
+        budget.check_retry_after(operation, clock.now())?;
 
         let lease_url = self.lease_url(path);
         let (method, url) = match operation {
@@ -101,7 +97,7 @@ impl KubernetesStore {
 
         let retry_after = response.headers().get(header::RETRY_AFTER);
         if let Some(seconds) = retry_after.and_then(|value| value.to_str().ok()?.parse().ok()) {
-            budget.record_retry_after(clock.now(), Duration::from_secs(seconds));
+            budget.record_retry_after(operation, clock.now(), Duration::from_secs(seconds));
         }
 
         match response.status() {
