@@ -230,6 +230,34 @@ async fn retry_after_on_a_list_pauses_only_lists() {
     assert!(!is_listed().await);
 }
 
+/// After a configuration error, a watch would pause for at least 2.5 s each time.
+#[tokio::test]
+async fn a_watch_that_is_expired_or_throttled_restarts_promptly() {
+    let assert_restarts = async |status| {
+        let namespace = TestNamespace::new(shared_server()).await;
+        let api_proxy = ApiProxy::start(namespace.server).await;
+        api_proxy.limit_errors_to("watch=");
+        api_proxy.set_error(Some(InjectedError {
+            status,
+            retry_after: None,
+            is_applied: false,
+        }));
+        let a = namespace.spawn_backend_behind(&api_proxy);
+        a.expect_granted(&attempt(Duration::from_mins(1))).await;
+
+        let mut watches = 0;
+        wait_for(&format!("watches to restart after {status}"))
+            .within(Duration::from_secs(9))
+            .until(async || {
+                watches += api_proxy.take_counts().get("WATCH").unwrap_or(&0);
+                watches >= 10
+            })
+            .await;
+    };
+
+    tokio::join!(assert_restarts(410), assert_restarts(429));
+}
+
 /// The deadline is only about 50 ms before the end of the ttl. On a busy machine, the sidecar can
 /// wait longer than that for a CPU.
 mod alone {

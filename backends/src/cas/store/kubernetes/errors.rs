@@ -136,7 +136,8 @@ pub(super) fn from_response(
             CallOutcome::NotApplied,
             format!("the object is too large for the API server: {detail}"),
         ),
-        status if status.is_server_error() => (
+        // With 410, a watch or a list has become too old, and must start again.
+        status if status.is_server_error() || status == StatusCode::GONE => (
             ErrorCategory::Unavailable,
             operation.failure_outcome(),
             format!(

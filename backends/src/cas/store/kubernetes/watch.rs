@@ -14,12 +14,17 @@ use futures::{
     future::{AbortHandle, abortable},
     stream::FuturesUnordered,
 };
+use http::StatusCode;
 use k8s_openapi::api::coordination::v1::Lease;
-use kube::api::WatchEvent;
-use pawl_lock::{BackendError, Instant, backend::ErrorCategory, record::heartbeat::HeartbeatId};
+use kube::{api::WatchEvent, core::Status};
+use pawl_lock::{BackendError, Instant, record::heartbeat::HeartbeatId};
 use tokio::time::sleep;
 
-use super::{KubernetesStore, errors, lease::heartbeat_label};
+use super::{
+    KubernetesConfig, KubernetesStore,
+    errors::{self, ApiOperation},
+    lease::heartbeat_label,
+};
 use crate::cas::{
     store::{RecordName, Store as _, StoreWatcher, WatchCommand},
     watches,
@@ -162,14 +167,25 @@ impl KubernetesStore {
 
         tokio::select! {
             result = report_events => result.map_err(|error| match error {
-                kube::Error::Api(status) if status.code < 500 => {
-                    BackendError::not_applied(ErrorCategory::Config, status.message)
-                }
+                kube::Error::Api(status) => self.watch_error(&status),
                 error => self.transport_error(&error),
             }),
             () = client.out_of_use() => Ok(()),
             () = sleep(WATCH_TIMEOUT) => Ok(()),
         }
+    }
+
+    /// Converts the status with which the server has refused or ended a watch.
+    fn watch_error(&self, status: &Status) -> BackendError {
+        let retry_after = status.details.as_ref().map(|it| it.retry_after_seconds);
+        if let Some(seconds @ 1..) = retry_after {
+            let delay = Duration::from_secs(seconds.into());
+            let KubernetesConfig { budget, clock, .. } = &self.config;
+            budget.record_retry_after(ApiOperation::Watch, clock.now(), delay);
+        }
+
+        let code = StatusCode::from_u16(status.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
+        self.response_error(code, status.message.as_bytes(), ApiOperation::Watch)
     }
 
     /// Periodically lists the records whose holds this process's heartbeats extend. Never returns.
