@@ -124,22 +124,48 @@ impl Quantity {
     }
 
     /// Returns the value in millionths of the base unit, so that quantities can be compared. The
-    /// result is meaningful only if [`Self::is_valid`] returns true.
+    /// result is meaningful if [`Self::is_valid`] returns true, or if the API server has written
+    /// the quantity. It saturates.
     pub fn as_millionths(&self) -> u128 {
-        let digits = self.0.trim_end_matches(|c: char| c.is_ascii_alphabetic());
+        let suffix = self
+            .0
+            .trim_start_matches(|c: char| c.is_ascii_digit() || c == '.');
+        let digits = &self.0[..self.0.len() - suffix.len()];
         let (whole, fraction) = digits.split_once('.').unwrap_or((digits, ""));
         let millionths: u128 = format!("{whole}{fraction:0<6}").parse().unwrap_or_default();
 
-        match &self.0[digits.len()..] {
-            "m" => millionths / 1_000,
-            "k" => millionths * 1_000,
-            "M" => millionths * 1_000_000,
-            "G" => millionths * 1_000_000_000,
-            "Ki" => millionths << 10,
-            "Mi" => millionths << 20,
-            "Gi" => millionths << 30,
-            _ => millionths,
+        let power = |suffixes: [&'static str; 6]| (1..).zip(suffixes).find(|(_, it)| *it == suffix);
+        let (base, exponent): (u128, i32) = if suffix == "m" {
+            (1_000, -1)
+        } else if let Some((exponent, _)) = power(["k", "M", "G", "T", "P", "E"]) {
+            (1_000, exponent)
+        } else if let Some((exponent, _)) = power(["Ki", "Mi", "Gi", "Ti", "Pi", "Ei"]) {
+            (1_024, exponent)
+        } else {
+            (
+                10,
+                suffix.trim_start_matches('e').parse().unwrap_or_default(),
+            )
+        };
+
+        let factor = base.saturating_pow(exponent.unsigned_abs());
+        if exponent < 0 {
+            millionths / factor
+        } else {
+            millionths.saturating_mul(factor)
         }
+    }
+
+    /// Creates the quantity for a number of millionths, rounded down to thousandths.
+    pub fn from_millionths(millionths: u128) -> Self {
+        const ONE: u128 = 1_000_000;
+        let units = [("Gi", ONE << 30), ("Mi", ONE << 20), ("", ONE)];
+        let fits = |(_, size): &(_, u128)| millionths.is_multiple_of(*size);
+        let (suffix, size) = match millionths {
+            0 => ("", ONE),
+            _ => units.into_iter().find(fits).unwrap_or(("m", ONE / 1_000)),
+        };
+        Self(format!("{}{suffix}", millionths / size))
     }
 }
 

@@ -7,7 +7,7 @@ use json_patch::{
     jsonptr::PointerBuf,
 };
 use pawl_crds::{
-    AuthMode, BackendKind, LockPolicy, SelectedBackend,
+    AuthMode, BackendKind, LockPolicy, SelectedBackend, SidecarResources,
     names::{
         annotations::{BYPASS_MESH, IMAGE, INJECTED},
         env,
@@ -25,6 +25,7 @@ use super::{
     mesh::{self, ExcludedPorts},
     no_proxy,
     pod::{INIT_CONTAINERS, RawContainer, RawPod},
+    pod_resources,
     references::ReferencedObjects,
     refusal::PodRefusal,
     resources, volumes,
@@ -119,7 +120,9 @@ fn inject(
     );
 
     let defaults = &config.defaults;
-    let resources = resources::choose(settings.resources.as_ref(), policies, &defaults.resources);
+    let mut resources =
+        resources::choose(settings.resources.as_ref(), policies, &defaults.resources);
+    warnings.extend(builder.make_room(pod, &mut resources));
     let sidecar = container::build_sidecar(config, settings, required, &resources);
     warnings.extend(resources::qos_warning(pod, &resources));
 
@@ -332,6 +335,20 @@ impl PatchBuilder {
         } else if !items.is_empty() {
             self.add(list, Value::Array(items));
         }
+    }
+
+    /// Fits the sidecar into the pod's own resources, if it has any, and returns warnings.
+    fn make_room(&mut self, pod: RawPod<'_>, sidecar: &mut SidecarResources) -> Vec<String> {
+        let room = pod_resources::make_room(pod, sidecar);
+        if let Some(requests) = room.requests {
+            let existing = pod.spec()["resources"].get("requests");
+            self.set(
+                &["spec", "resources", "requests"],
+                existing,
+                requests.into(),
+            );
+        }
+        room.warnings
     }
 
     /// Adds the missing variables and mounts to the application's containers, and returns warnings.

@@ -134,6 +134,39 @@ async fn valid_pods_are_injected_and_invalid_ones_rejected() {
     );
 }
 
+#[tokio::test]
+async fn pods_with_pod_level_resources_are_admitted_and_lose_none() {
+    let harness = OperatorHarness::new().await;
+    let _operator = harness.start_serving_operator().await;
+    harness.server.create_namespace("shop").await;
+    let spec = json!({"backend": {"memory": {}}});
+    harness.apply_policy("shop", "jobs", &spec).await;
+
+    let all = json!({"cpu": "1", "memory": "256Mi"});
+    let half = json!({"cpu": "500m", "memory": "128Mi"});
+    let raised = json!({"cpu": "550m", "memory": "144Mi"});
+    for (pod_level, app_requests, expected_requests) in [
+        (json!({"limits": all}), &half, &raised),
+        (json!({"requests": half}), &half, &raised),
+        (json!({"limits": all}), &all, &all),
+        (json!({"limits": all}), &json!({}), &all),
+        (json!({"limits": all, "requests": all}), &half, &all),
+    ] {
+        let mut pod = json!(pod("app", &json!({"pawl.dev/policies": "jobs"})));
+        pod["spec"]["resources"] = pod_level.clone();
+        pod["spec"]["containers"][0]["resources"] = json!({"requests": app_requests});
+        let pod = serde_json::from_value(pod).unwrap();
+        let created = json!(harness.pods("shop").create(&dry_run(), &pod).await.unwrap());
+
+        // An API server before 1.34 drops the field.
+        if let Some(resources) = created["spec"].get("resources") {
+            assert_eq!(resources["requests"], *expected_requests, "{pod_level}");
+            assert_eq!(resources["limits"], pod_level["limits"]);
+        }
+        assert_eq!(created["spec"]["initContainers"][0]["name"], "pawl-sidecar");
+    }
+}
+
 /// While the webhook is unresponsive, labelled pods are rejected. Pods without the label are not
 /// affected.
 async fn labelled_pods_are_rejected_while_the_webhook_is_down(

@@ -12,6 +12,7 @@ mod cli;
 mod golden;
 mod leader;
 mod meshes;
+mod pod_resources;
 mod properties;
 
 fn mutate(
