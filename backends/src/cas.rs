@@ -429,6 +429,7 @@ impl<S: Store> Backend for CasBackend<S> {
             // If the record has no room for the next attempt, release the hold on its own.
             Err(error)
                 if error.category() == ErrorCategory::Full
+                    && error.outcome() == CallOutcome::NotApplied
                     && request.remaining_min_hold.is_zero() =>
             {
                 let releasing = self.update_record(&request.key, |update| {

@@ -11,7 +11,7 @@ use pawl_lock::{
     backend::{
         AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendProfile,
         ErrorCategory, EventHandler, Finding, KeyInspection, ReleaseRequest, ReleaseResponse,
-        RenewRequest, RenewResponse, status_reasons,
+        RenewRequest, RenewResponse, SafetyClass, status_reasons,
     },
     invisible::StrayCharacter,
     mark::{Mark, MarkRequest, MarkResponse},
@@ -65,6 +65,10 @@ struct ExplainingBackend {
 impl Backend for ExplainingBackend {
     fn profile(&self) -> BackendProfile {
         self.backend.profile()
+    }
+
+    fn safety_class(&self) -> SafetyClass {
+        self.backend.safety_class()
     }
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<AcquireResponse, BackendError> {

@@ -91,7 +91,7 @@ impl BucketClient {
                 self.config.url
             );
             BackendError::new(ErrorCategory::Config, CallOutcome::Unknown, message)
-                .with_reason(status_reasons::VERSION_UNSUPPORTED)
+                .with_reason(status_reasons::UNEXPECTED_RESPONSE)
         })
     }
 

@@ -323,8 +323,12 @@ fn explain_refusal(
             status_reasons::AUTH_FAILED,
             "rejected the credentials: check that they are correct and have not expired",
         ),
-        _ => (
+        (501, _) => (
             status_reasons::VERSION_UNSUPPORTED,
+            "does not support conditional writes: use a server that does",
+        ),
+        _ => (
+            status_reasons::UNEXPECTED_RESPONSE,
             "does not appear to be a bucket that supports conditional writes: check the endpoint",
         ),
     }
