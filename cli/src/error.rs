@@ -3,6 +3,7 @@
 
 use std::{io, time::Duration};
 
+use pawl_lock::invisible::{self, StrayCharacter};
 use serde_json::Value;
 
 use crate::{duration, show::plain_text};
@@ -22,7 +23,7 @@ const EXIT_TIMED_OUT: u8 = 124;
 /// A shell's code for a command that cannot be executed.
 const EXIT_CANNOT_EXECUTE: u8 = 126;
 /// A shell's code for a command that is not found.
-pub(crate) const EXIT_NOT_FOUND: u8 = 127;
+const EXIT_NOT_FOUND: u8 = 127;
 
 /// Why the program exits with a code of its own, instead of the command's.
 #[derive(Debug, thiserror::Error)]
@@ -63,13 +64,21 @@ pub(crate) enum CliError {
     /// The requested `maxHold` exceeds the policy's, which is the given one.
     #[error("the policy's lease.maxHold is only {}", duration::format(*.0))]
     AbovePolicyMaxHold(Duration),
-    #[error("cannot run {program}: {source}")]
+    #[error("cannot run {}: {source}", describe_program(program))]
     Exec { program: String, source: io::Error },
     #[error("a system call failed: {0}")]
     System(#[from] io::Error),
     /// A signal arrived before the command started.
     #[error("stopped waiting because of signal {0}")]
     Signal(i32),
+}
+
+/// Names a program, and the invisible character that a script saved on Windows adds to it.
+fn describe_program(name: &str) -> String {
+    match StrayCharacter::find(name) {
+        Some(stray) => format!("{}, which {stray}", invisible::trim(name)),
+        None => name.to_owned(),
+    }
 }
 
 impl CliError {

@@ -53,7 +53,7 @@ fn main() -> ExitCode {
 
     ExitCode::from(result.unwrap_or_else(|error| {
         print_stderr(&error);
-        if matches!(error.exit_code(), error::EXIT_USAGE | error::EXIT_NOT_FOUND) {
+        if error.exit_code() == error::EXIT_USAGE {
             print_stray_settings();
         }
         error.exit_code()
@@ -72,8 +72,7 @@ fn print_usage(error: &clap::Error) -> u8 {
     }
 }
 
-/// Names the settings that start or end with an invisible character, after an error that one
-/// of them may have caused.
+/// Names the settings that start or end with an invisible character, after a usage error.
 fn print_stray_settings() {
     for note in pawl_lock::invisible::stray_setting_notes(env::args_os(), env::vars_os()).lines() {
         print_stderr(note);

@@ -269,6 +269,11 @@ fn invalid_policies_report_their_field_and_both_validators_agree() {
         );
 
         if case.by == ValidationStage::Rule {
+            // Only our validator points out an invisible character.
+            let mut violations = violations;
+            for Violation { message, .. } in &mut violations {
+                message.truncate(message.find("; its value").unwrap_or(message.len()));
+            }
             assert_eq!(
                 paths_and_messages(&violations),
                 cel_violations_on_create(&validator, &document),

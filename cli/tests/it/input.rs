@@ -19,23 +19,6 @@ fn invalid_usage_exits_with_64_and_names_the_cause() {
         ("-n -w 1 -- env touch ran", "the key is missing before `--`"),
         ("k --unknown touch ran", "unexpected argument"),
         ("a/../b -- touch ran", "the segment at offset 2"),
-        (
-            "k\u{a0} -- touch ran",
-            "ends with the invisible character U+00A0",
-        ),
-        (
-            "--once-for \u{feff}a k -- touch ran",
-            "starts with a byte order mark",
-        ),
-        (
-            "--policy p\r k -- touch ran",
-            "argument 3 ends with a carriage return",
-        ),
-        (
-            "--once-for a k -c false|touch\tran",
-            "-- bash -eo pipefail -c 'false|touch\tran'",
-        ),
-        ("jobs/\u{a0}k -- touch ran", "a segment starts with"),
         ("a\tb -- touch ran", "control character"),
         (&format!("{long_key} -- touch ran"), "at most 253"),
         ("-w 100000h k -- touch ran", "up to 4166d"),
@@ -97,12 +80,42 @@ fn invalid_usage_exits_with_64_and_names_the_cause() {
 }
 
 #[test]
+fn what_would_select_another_lock_or_hide_a_failure_is_refused() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+
+    for (args, cause) in [
+        (
+            "k\u{a0} -- touch ran",
+            "ends with the invisible character U+00A0",
+        ),
+        (
+            "--once-for \u{feff}a k -- touch ran",
+            "starts with a byte order mark",
+        ),
+        (
+            "--policy p\r k -- touch ran",
+            "argument 3 ends with a carriage return",
+        ),
+        (
+            "--once-for a k -c false|touch\tran",
+            "-- bash -eo pipefail -c 'false|touch\tran'",
+        ),
+        ("jobs/\u{a0}k -- touch ran", "a segment starts with"),
+    ] {
+        let mut run = fixture.pawl(&format!("run {args}"));
+        run.assert_exit_with(EXIT_USAGE, cause);
+    }
+
+    assert!(!fixture.path("ran").exists());
+}
+
+#[test]
 fn an_invisible_character_is_pointed_out_where_it_could_be_meant() {
     let (fixture, _sidecar) = CliFixture::with_sidecar();
 
     let note = "a segment of the key ends with the invisible character U+200B";
     fixture.pawl("who k\u{200b}").assert_exit_with(0, note);
-    let note = "argument 4 ends with a carriage return";
+    let note = "cannot run true, which ends with a carriage return";
     fixture.pawl("run k -- true\r").assert_exit_with(127, note);
 }
 

@@ -192,7 +192,7 @@ async fn a_server_may_need_p521_and_a_post_quantum_key_exchange() {
 #[tokio::test]
 async fn every_certificate_of_a_file_counts_however_it_was_saved() {
     let authorities = [new_authority("ours"), new_authority("other")];
-    let [ours, other] = authorities.each_ref().map(|ca| ca.pem());
+    let [ours, other] = authorities.each_ref().map(Issuer::pem);
     let dir = tempfile::tempdir().unwrap();
 
     for bundle in [
