@@ -5,8 +5,9 @@ use std::{ffi::OsString, future::pending, sync::Arc, time::Duration};
 use hyper::{Method, StatusCode};
 use parking_lot::Mutex;
 use pawl_e2e::{
+    harness::wait_for,
     server::bucket::{self, BucketServer, CREDENTIALS_ENV},
-    sidecar::SidecarProcess,
+    sidecar::{SidecarProcess, requests::call},
 };
 use pawl_kit::clock::Clock;
 use serde_json::json;
@@ -20,6 +21,8 @@ enum TokenService {
     Working,
     /// Issues a token that the bucket rejects, as it would an expired one.
     Stale,
+    /// Issues that token too, but takes longer than a request waits for it.
+    SlowAndStale,
     Failing(u16, &'static str),
     Silent,
 }
@@ -29,6 +32,10 @@ async fn respond(service: TokenService) -> (u16, String) {
     let secret = match service {
         TokenService::Working => secret,
         TokenService::Stale => "stale",
+        TokenService::SlowAndStale => {
+            tokio::time::sleep(Duration::from_millis(1_200)).await;
+            "stale"
+        }
         TokenService::Failing(status, code) => return (status, format!("<Code>{code}</Code>")),
         TokenService::Silent => pending().await,
     };
@@ -109,6 +116,23 @@ async fn a_valid_token_is_used_while_its_refresh_fails() {
         pod.set_service(failure).await;
         pod.assert_lock("10s", StatusCode::OK, "leaseId").await;
     }
+}
+
+#[tokio::test]
+async fn a_slow_service_delivers_its_token_before_the_old_one_expires() {
+    let server = BucketServer::minio(None);
+    let pod = Pod::start(&server, TokenService::Working).await;
+    pod.assert_lock("10s", StatusCode::OK, "leaseId").await;
+
+    // The bucket tells the two tokens apart by rejecting the new one.
+    pod.set_service(TokenService::SlowAndStale).await;
+    let path = SidecarProcess::lock_path("a");
+    wait_for("the new token to be used")
+        .until(async || {
+            let response = call(&pod.sidecar, "GET", &path, "").await;
+            response.body["code"] == "backend_config"
+        })
+        .await;
 }
 
 #[tokio::test]

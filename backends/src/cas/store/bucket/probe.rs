@@ -27,7 +27,7 @@ impl BucketStore {
         let message = "cannot delete the objects of unused keys: the sidecar lacks permission, or \
                        the server does not enforce preconditions on or after a delete; use a \
                        bounded set of keys, and add a lifecycle rule that expires heartbeat.* \
-                       objects after a day";
+                       and probe.* objects after a day";
         let finding = Finding::warning(status_reasons::SWEEP_FORBIDDEN, message.to_owned());
 
         // Locks work without deletions, so an error is ignored here. The next check repeats the

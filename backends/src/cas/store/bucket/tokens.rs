@@ -5,6 +5,7 @@
 
 use std::{fmt, sync::Arc, time::Duration};
 
+use futures::{FutureExt as _, future::BoxFuture};
 use object_store::{CredentialProvider, Error};
 use parking_lot::Mutex;
 use pawl_kit::clock::Clock;
@@ -18,10 +19,13 @@ use super::transport;
 
 /// How long a request that has an old token waits for a new one. It is less than a call's timeout.
 const REFRESH_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long such a refresh may go on in all, over several requests.
+const MAX_REFRESH_TIME: Duration = Duration::from_secs(10);
 /// How long the old token is used after a failed refresh, before the next one is tried.
 const REFRESH_PAUSE: Duration = Duration::from_secs(5);
 
 type SharedProvider<T> = Arc<dyn CredentialProvider<Credential = T>>;
+type PendingRefresh<T> = BoxFuture<'static, Option<Result<Arc<T>, Error>>>;
 
 /// Tracks whether the refreshes of a bucket's token fail.
 pub(super) struct TokenRefresh {
@@ -42,6 +46,9 @@ struct FallbackProvider<T> {
     provider: SharedProvider<T>,
     refresh: Arc<TokenRefresh>,
     last_token: Mutex<Option<Arc<T>>>,
+    /// The refresh that has outlasted a request's wait. The next request continues it, or a slow
+    /// service could never deliver a token.
+    pending: tokio::sync::Mutex<Option<PendingRefresh<T>>>,
 }
 
 impl TokenRefresh {
@@ -61,6 +68,7 @@ impl TokenRefresh {
             provider: Arc::clone(provider),
             refresh: Arc::clone(self),
             last_token: Mutex::new(None),
+            pending: tokio::sync::Mutex::new(None),
         })
     }
 
@@ -93,9 +101,22 @@ impl TokenRefresh {
     }
 }
 
-impl<T: Send + Sync> FallbackProvider<T> {
-    async fn current_token(&self) -> Result<Arc<T>, Error> {
-        let result = self.provider.get_credential().await;
+impl<T: Send + Sync + 'static> FallbackProvider<T> {
+    /// Starts or continues a refresh. Returns `None` if it has timed out. Cancel safe.
+    async fn continue_refresh(&self) -> Option<Result<Arc<T>, Error>> {
+        let start = || {
+            let provider = Arc::clone(&self.provider);
+            let refresh = async move { provider.get_credential().await };
+            timeout(MAX_REFRESH_TIME, refresh).map(Result::ok).boxed()
+        };
+
+        let mut pending = self.pending.lock().await;
+        let result = pending.get_or_insert_with(start).await;
+        *pending = None;
+        result
+    }
+
+    fn record(&self, result: Result<Arc<T>, Error>) -> Result<Arc<T>, Error> {
         match &result {
             Ok(token) => {
                 *self.last_token.lock() = Some(Arc::clone(token));
@@ -108,7 +129,7 @@ impl<T: Send + Sync> FallbackProvider<T> {
 }
 
 #[async_trait::async_trait]
-impl<T: Send + Sync> CredentialProvider for FallbackProvider<T> {
+impl<T: Send + Sync + 'static> CredentialProvider for FallbackProvider<T> {
     type Credential = T;
 
     async fn get_credential(&self) -> Result<Arc<T>, Error> {
@@ -120,17 +141,19 @@ impl<T: Send + Sync> CredentialProvider for FallbackProvider<T> {
         }
 
         let Some(old_token) = old_token else {
-            return self.current_token().await;
+            // A pending refresh has locked the provider's cache.
+            *self.pending.lock().await = None;
+            return self.record(self.provider.get_credential().await);
         };
         if is_paused {
             return Ok(old_token);
         }
 
-        let Ok(result) = timeout(REFRESH_TIMEOUT, self.current_token()).await else {
+        let Ok(Some(result)) = timeout(REFRESH_TIMEOUT, self.continue_refresh()).await else {
             self.refresh.record_failure(None);
             return Ok(old_token);
         };
-        Ok(result.unwrap_or(old_token))
+        Ok(self.record(result).unwrap_or(old_token))
     }
 }
 
