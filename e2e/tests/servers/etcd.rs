@@ -9,6 +9,7 @@ mod config_errors;
 mod confined_logins;
 mod conformance;
 mod fixture;
+mod learner;
 mod logins;
 mod nemesis;
 mod race;
