@@ -53,8 +53,9 @@ pub struct BackendSpec {
     /// 5s, so that renewals do not overload the API server.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub kubernetes: Option<KubernetesSpec>,
-    /// A bucket in S3, Google Cloud Storage or Azure, so there is no server to run. Class Safe.
-    /// Suited to coarse-grained locks: it requires a `lease.ttl` of at least 5s, and waiters poll.
+    /// A bucket in S3, Google Cloud Storage or Azure, so there is no server to run. Class Safe,
+    /// except on MinIO. Suited to coarse-grained locks: it requires a `lease.ttl` of at least 5s,
+    /// and waiters poll.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub bucket: Option<BucketSpec>,
     /// Each sidecar's own memory, for development and tests. Class Local: a lock excludes only

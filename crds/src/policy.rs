@@ -69,7 +69,7 @@ use crate::{
 pub struct LockPolicySpec {
     /// What is at stake if a lock ever has two holders: Efficiency (work is done twice) or
     /// Correctness (data is corrupted). Correctness requires a backend of class Safe: postgres,
-    /// etcd, zookeeper, kubernetes or bucket. Default Efficiency.
+    /// etcd, zookeeper, kubernetes or bucket (but not MinIO). Default Efficiency.
     #[serde(default)]
     pub purpose: Purpose,
     /// The backend that stores the locks. Exactly one field must be set.

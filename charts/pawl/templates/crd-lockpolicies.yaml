@@ -158,7 +158,7 @@ spec:
                 description: The backend that stores the locks. Exactly one field must be set.
                 properties:
                   bucket:
-                    description: "A bucket in S3, Google Cloud Storage or Azure, so there is no server to run. Class Safe. Suited to coarse-grained locks: it requires a lease.ttl of at least 5s, and waiters poll."
+                    description: "A bucket in S3, Google Cloud Storage or Azure, so there is no server to run. Class Safe, except on MinIO. Suited to coarse-grained locks: it requires a lease.ttl of at least 5s, and waiters poll."
                     properties:
                       checksum:
                         description: Checksum to send with each write, for an S3 bucket that requires one, such as a bucket with Object Lock. If unset, none is sent, because some servers reject it.
@@ -196,7 +196,7 @@ spec:
                         - name
                         type: object
                       endpoint:
-                        description: URL of the server, such as https://minio:9000. Up to 512 characters. If unset, the cloud provider's standard endpoint is used. Required with az://, where it is the storage account's endpoint.
+                        description: URL of the server, such as https://storage:9000. Up to 512 characters. If unset, the cloud provider's standard endpoint is used. Required with az://, where it is the storage account's endpoint.
                         maxLength: 512
                         minLength: 1
                         type: string
@@ -1203,7 +1203,7 @@ spec:
                   rule: "!has(self.idle) || !has(self.maxHold) || duration(self.idle) <= duration(self.maxHold)"
               purpose:
                 default: Efficiency
-                description: "What is at stake if a lock ever has two holders: Efficiency (work is done twice) or Correctness (data is corrupted). Correctness requires a backend of class Safe: postgres, etcd, zookeeper, kubernetes or bucket. Default Efficiency."
+                description: "What is at stake if a lock ever has two holders: Efficiency (work is done twice) or Correctness (data is corrupted). Correctness requires a backend of class Safe: postgres, etcd, zookeeper, kubernetes or bucket (but not MinIO). Default Efficiency."
                 enum:
                 - Efficiency
                 - Correctness

@@ -20,7 +20,7 @@ pub struct BucketSpec {
     /// `az://container/prefix`. Up to 512 characters.
     #[schemars(length(min = 1, max = MAX_ADDRESS_LENGTH))]
     pub url: String,
-    /// URL of the server, such as `https://minio:9000`. Up to 512 characters. If unset, the cloud
+    /// URL of the server, such as `https://storage:9000`. Up to 512 characters. If unset, the cloud
     /// provider's standard endpoint is used. Required with `az://`, where it is the storage
     /// account's endpoint.
     #[serde(default, skip_serializing_if = "Option::is_none")]
