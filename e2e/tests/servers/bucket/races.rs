@@ -69,3 +69,26 @@ async fn an_unknown_server_that_loses_a_race_stays_refused() {
     let b = spawn_backend(config(server.port));
     b.backend.check().await.unwrap();
 }
+
+#[tokio::test]
+async fn a_server_that_keeps_the_losers_of_the_race_waiting_is_accepted() {
+    let bucket = Arc::new(Mutex::new(RacyBucket::default()));
+    let server = StubServer::start(move |request: Parts| {
+        let bucket = Arc::clone(&bucket);
+        async move {
+            let path = request.uri.path();
+            let is_loser = request.headers.contains_key(header::IF_NONE_MATCH)
+                && path.contains("probe.")
+                && bucket.lock().objects.contains(path);
+            if is_loser {
+                std::future::pending::<()>().await;
+            }
+            respond(bucket, request).await
+        }
+    })
+    .await;
+
+    let sidecar = spawn_backend(config(server.port));
+    let check = tokio::time::timeout(Duration::from_secs(30), sidecar.backend.check());
+    check.await.unwrap().unwrap();
+}

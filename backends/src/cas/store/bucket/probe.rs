@@ -1,9 +1,9 @@
 //! Tests that the server enforces the preconditions of writes and deletions. Some S3-compatible
 //! servers ignore them and report success.
 
-use std::sync::atomic::Ordering;
+use std::{sync::atomic::Ordering, time::Duration};
 
-use futures::future::{join, join_all};
+use futures::{StreamExt as _, future::join, stream::FuturesUnordered};
 use object_store::path::Path;
 use pawl_lock::{
     BackendError,
@@ -11,12 +11,17 @@ use pawl_lock::{
     record::RecordVersion,
 };
 
+use tokio::time::timeout;
+
 use super::BucketStore;
 
 /// How often the probe repeats an update that has collided with the probe of another sidecar.
 const MAX_UPDATE_ATTEMPTS: usize = 5;
 /// How many requests of the probe race to create one object.
 const CONCURRENT_CREATES: usize = 8;
+/// How long that race goes on after its first winner, and how long its object may take to delete. A
+/// server that locks the object can keep the losers waiting for seconds, as SeaweedFS does.
+const LOSER_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl BucketStore {
     /// Fails if the server does not support conditional writes, and returns a finding if unused
@@ -85,20 +90,30 @@ impl BucketStore {
     }
 
     /// Fails if the server lets several concurrent requests create one object. The cloud providers'
-    /// own servers are known not to.
+    /// own servers and a current SeaweedFS are known not to.
     async fn probe_concurrent_creates(&self) -> Result<(), BackendError> {
         let (scheme, _) = self.client.scheme_and_bucket();
-        if scheme != "s3" || self.client.config.endpoint.is_none() {
+        let is_known = self.client.config.endpoint.is_none()
+            || self.client.server_check.is_known_to_be_atomic();
+        if scheme != "s3" || is_known {
             return Ok(());
         }
 
         let race = || async {
             let path = self.unique_probe_path();
             let creates = (0..CONCURRENT_CREATES).map(|_| self.accepts_write(&path, None));
-            let results = join_all(creates).await;
+            let mut creates: FuturesUnordered<_> = creates.collect();
+            let mut results = Vec::new();
+            while !matches!(results.last(), Some(Ok(true)))
+                && let Some(result) = creates.next().await
+            {
+                results.push(result);
+            }
+            let losers = creates.take_until(tokio::time::sleep(LOSER_TIMEOUT));
+            results.extend(losers.collect::<Vec<_>>().await);
 
             // Locks work without the permission to delete.
-            drop(self.delete_object(&path, None).await);
+            drop(timeout(LOSER_TIMEOUT, self.delete_object(&path, None)).await);
 
             // If the race has a winner, a server may well throttle the others.
             match results.iter().filter(|it| matches!(it, Ok(true))).count() {

@@ -21,6 +21,8 @@ pub(super) struct ServerCheck {
     requires_safe_class: bool,
     /// Whether any response has come from MinIO.
     is_minio: AtomicBool,
+    /// Whether the last response has named a version of SeaweedFS that is known to be safe.
+    is_safe_seaweedfs: AtomicBool,
 }
 
 impl ServerCheck {
@@ -28,6 +30,7 @@ impl ServerCheck {
         Self {
             requires_safe_class,
             is_minio: AtomicBool::new(false),
+            is_safe_seaweedfs: AtomicBool::new(false),
         }
     }
 
@@ -36,7 +39,9 @@ impl ServerCheck {
         let name = headers.get(header::SERVER).and_then(|it| it.to_str().ok());
         let name = name.unwrap_or_default();
         if !name.starts_with("MinIO") {
-            return check_seaweedfs_version(name);
+            let is_safe = check_seaweedfs_version(name)?;
+            self.is_safe_seaweedfs.store(is_safe, Ordering::Relaxed);
+            return Ok(());
         }
 
         self.is_minio.store(true, Ordering::Relaxed);
@@ -50,6 +55,11 @@ impl ServerCheck {
         );
         Err(BackendError::not_applied(ErrorCategory::Unsafe, message)
             .with_reason(status_reasons::PRECONDITIONS_UNSAFE))
+    }
+
+    /// Returns whether the server has named itself as one whose concurrent creates are atomic.
+    pub(super) fn is_known_to_be_atomic(&self) -> bool {
+        self.is_safe_seaweedfs.load(Ordering::Relaxed)
     }
 
     pub(super) fn safety_class(&self) -> SafetyClass {
@@ -67,8 +77,9 @@ impl ServerCheck {
     }
 }
 
-/// Fails if `name` is that of an old SeaweedFS, such as `SeaweedFS 30GB 4.09`.
-fn check_seaweedfs_version(name: &str) -> Result<(), BackendError> {
+/// Fails if `name` is that of an old SeaweedFS, such as `SeaweedFS 30GB 4.09`. Otherwise returns
+/// whether it is that of a newer one.
+fn check_seaweedfs_version(name: &str) -> Result<bool, BackendError> {
     let parse_version = |word: &str| {
         let mut numbers = word.split('.').map(|number| number.parse().ok());
         Some((numbers.next()??, numbers.next()??))
@@ -77,7 +88,7 @@ fn check_seaweedfs_version(name: &str) -> Result<(), BackendError> {
         .strip_prefix("SeaweedFS ")
         .and_then(|rest| rest.split(' ').find_map(parse_version));
     let Some((major, minor)) = version.filter(|version| *version < MIN_SEAWEEDFS_VERSION) else {
-        return Ok(());
+        return Ok(version.is_some());
     };
 
     let (min_major, min_minor) = MIN_SEAWEEDFS_VERSION;
