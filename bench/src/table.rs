@@ -188,7 +188,8 @@ fn format_load(load: &FleetLoad, pods: u16) -> String {
     format!("| {} | {pods} | {} |\n", load.server, cells.join(" | "))
 }
 
-/// Renders what a sidecar needs for many leases as Markdown. Returns nothing if that was not measured.
+/// Renders what a sidecar needs for many leases as Markdown. Returns nothing if that was not
+/// measured.
 pub fn render_growth(results: &BenchResults) -> String {
     if results.growth.is_empty() {
         return String::new();

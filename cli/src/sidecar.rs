@@ -288,7 +288,8 @@ impl<'a> SidecarClient<'a> {
 
     fn with_options(options: Cow<'a, SidecarOptions>, url: String) -> Result<Self, CliError> {
         let address = SidecarAddress::parse(&url).map_err(|error| {
-            // A backend's URL that was put here by mistake may contain a password, so do not quote it.
+            // A backend's URL that was put here by mistake may contain a password, so do not quote
+            // it.
             CliError::Usage(format!(
                 "--sidecar (PAWL_URL): this is not a valid address ({error}); use \
                  http://HOST:PORT or unix:/PATH"

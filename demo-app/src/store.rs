@@ -233,7 +233,8 @@ impl BankStore {
         Ok(rows.iter().filter_map(sample).collect())
     }
 
-    /// Returns the lock modes of the deductions since the newest sample, or the start of its second.
+    /// Returns the lock modes of the deductions since the newest sample, or the start of its
+    /// second.
     pub async fn modes_since_last_sample(&self) -> Result<Vec<Value>, StoreError> {
         let sql = "SELECT DISTINCT mode FROM ledger WHERE at >= (SELECT MAX(at) FROM timeline)";
         let rows: Vec<Value> = self.select(sql, json!([])).await?;

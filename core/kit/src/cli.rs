@@ -66,7 +66,8 @@ pub fn parse<A: Parser>(args: impl IntoIterator<Item = OsString>) -> Result<A, E
     })
 }
 
-/// Returns the parser of paths. One that ends in an invisible character would silently name another file.
+/// Returns the parser of paths. One that ends in an invisible character would silently name another
+/// file.
 pub fn path_parser() -> impl TypedValueParser<Value = PathBuf> {
     PathBufValueParser::new().try_map(|path| match StrayCharacter::find(&path.to_string_lossy()) {
         Some(stray) => Err(format!("it {stray}")),

@@ -115,7 +115,8 @@ fn list_account_sums(summary: &StoreSummary) -> Vec<Value> {
 /// Combines the locks in the replicas' reports.
 ///
 /// The replicas report at different moments, so a key's former holder can still be in one report
-/// when the next is in another. The bank's locks are exclusive, and the highest token is the latest.
+/// when the next is in another. The bank's locks are exclusive, and the highest token is the
+/// latest.
 fn merge_locks(reports: &[Value]) -> Value {
     let all_locks = || reports.iter().map(|report| &report["locks"]);
 

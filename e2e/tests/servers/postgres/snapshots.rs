@@ -1,7 +1,7 @@
 //! Tests that no call decides on an outdated snapshot.
 //!
-//! A table that was rewritten looks empty to every snapshot from before the rewrite's commit. A call
-//! must therefore take its snapshot after it has waited for the table.
+//! A table that was rewritten looks empty to every snapshot from before the rewrite's commit. A
+//! call must therefore take its snapshot after it has waited for the table.
 
 use pawl_backends::postgres::PostgresMode;
 use pawl_e2e::{
