@@ -2,10 +2,10 @@
 
 use std::{
     cell::Cell,
-    io::{Read as _, Write as _},
+    io::{Read as _, Seek as _, Write as _},
     net::TcpStream,
     path::Path,
-    process::Command,
+    process::{Command, Stdio},
     thread::sleep,
     time::Duration,
 };
@@ -199,11 +199,28 @@ impl ZookeeperServer {
     /// # Panics
     /// If the client cannot be started.
     pub fn run_cli(&self, command: &[&str]) -> String {
+        self.run_cli_with(command, Stdio::null())
+    }
+
+    /// Like [`Self::run_cli`], with one command on each line. A command that fails is skipped.
+    ///
+    /// # Panics
+    /// If the client cannot be started.
+    pub fn run_cli_script(&self, script: &str) -> String {
+        let mut input = tempfile::tempfile().expect("the file can be created");
+        writeln!(input, "{script}").expect("the file is writable");
+        input.rewind().expect("the file is seekable");
+        self.run_cli_with(&[], input.into())
+    }
+
+    fn run_cli_with(&self, command: &[&str], input: Stdio) -> String {
         let server = format!("127.0.0.1:{}", self.port);
         let output = Command::new(PROGRAM.name)
             .args(["-XX:TieredStopAtLevel=1", "-cp", &class_path()])
             .args(["org.apache.zookeeper.ZooKeeperMain", "-server", &server])
             .args(command)
+            .env("LC_ALL", "C.UTF-8")
+            .stdin(input)
             .output()
             .expect("ZooKeeper's client starts");
         String::from_utf8_lossy(&output.stdout).into_owned()

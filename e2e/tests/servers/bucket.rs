@@ -36,6 +36,7 @@ mod minio;
 mod nemesis;
 mod proxy;
 mod races;
+mod recordings;
 mod sidecars;
 mod stub;
 mod tokens;

@@ -13,6 +13,7 @@ mod learner;
 mod logins;
 mod nemesis;
 mod race;
+mod recordings;
 mod records;
 mod server;
 mod sidecars;

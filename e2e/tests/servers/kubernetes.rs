@@ -8,6 +8,7 @@ mod load;
 mod nemesis;
 mod objects;
 mod permissions;
+mod recordings;
 mod restarts;
 mod server;
 mod sidecars;

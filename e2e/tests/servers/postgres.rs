@@ -26,6 +26,7 @@ mod polls;
 mod publications;
 mod purge;
 mod race;
+mod recordings;
 mod recovery;
 mod renewal_connection;
 mod repeated_acquires;

@@ -17,6 +17,7 @@ mod memory;
 mod nemesis;
 mod queue_entries;
 mod race;
+pub(crate) mod recordings;
 mod reference;
 mod replicas;
 mod scripts;

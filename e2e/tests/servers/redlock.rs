@@ -34,6 +34,7 @@ mod marks;
 mod nemesis;
 mod quorum;
 mod race;
+mod recordings;
 mod repairs;
 mod sidecars;
 

@@ -12,6 +12,7 @@ pub(crate) mod nemesis;
 pub(crate) mod permits;
 pub(crate) mod private_sidecars;
 pub(crate) mod race;
+pub(crate) mod recordings;
 pub(crate) mod shared_keys;
 mod shared_servers;
 pub(crate) mod slow_handshakes;

@@ -9,6 +9,7 @@ mod leases;
 mod members;
 mod nemesis;
 mod race;
+mod recordings;
 mod renewals;
 mod sessions;
 mod sidecars;

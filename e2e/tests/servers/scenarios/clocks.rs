@@ -26,7 +26,7 @@ const MINUTE: Duration = Duration::from_mins(1);
 
 /// Returns a clock that runs at the correct rate, but whose wall time is `seconds` ahead, or behind
 /// if that is negative.
-fn skewed_clock(seconds: i64) -> Clock {
+pub(crate) fn skewed_clock(seconds: i64) -> Clock {
     let system = Clock::system();
     let boot_ms = system.boot_time().unix_millis() + seconds * 1_000;
     let offset = Duration::from_millis(boot_ms.try_into().unwrap());

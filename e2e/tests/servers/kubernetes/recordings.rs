@@ -1,0 +1,105 @@
+//! Records and opens what a released version has stored.
+
+use std::ffi::OsString;
+
+use k8s_openapi::api::coordination::v1::Lease;
+use kube::{
+    Api,
+    api::{DeleteParams, ListParams, Patch, PatchParams},
+};
+use pawl_backends::kubernetes::KubernetesConfig;
+use pawl_e2e::{harness::BackendHandle, server::kubernetes::ApiAccount};
+use pawl_lock::{Namespace, PolicyName};
+use serde_json::{Value, json};
+
+use super::fixture::{config, shared_server, sidecar_permissions, spawn_backend};
+use crate::scenarios::recordings::{RawValues, RecordedServer};
+
+/// The policy's namespace on the shared server.
+struct LeaseNamespace {
+    account: ApiAccount,
+    leases: Api<Lease>,
+}
+
+impl LeaseNamespace {
+    /// Creates the namespace, or deletes the Leases of the previous recording from it.
+    async fn empty() -> Self {
+        let server = shared_server();
+        let (name, _) = Self::POLICY;
+        let permissions = sidecar_permissions();
+        let account = server.create_account(name, "app", &permissions).await;
+
+        let leases = Api::<Lease>::namespaced(server.client(), name);
+        let (options, all) = (DeleteParams::default(), ListParams::default());
+        leases.delete_collection(&options, &all).await.unwrap();
+        Self { account, leases }
+    }
+}
+
+/// Each value is a Lease, without the metadata that the API server assigns.
+impl RecordedServer for LeaseNamespace {
+    const NAME: &str = "kubernetes";
+
+    fn backend_spec(&self) -> Value {
+        json!({"kubernetes": {}})
+    }
+
+    fn environment(&self) -> Vec<(&'static str, OsString)> {
+        let kubeconfig = shared_server().kubeconfig(&self.account);
+        vec![("KUBECONFIG", kubeconfig.into())]
+    }
+
+    fn open_backend(&self) -> BackendHandle {
+        let (namespace, policy) = Self::POLICY;
+        spawn_backend(KubernetesConfig {
+            namespace: Namespace::try_new(namespace).unwrap(),
+            policy: PolicyName::try_new(policy).unwrap(),
+            ..config(shared_server().config_for(&self.account), &Self::scope())
+        })
+    }
+
+    async fn dump(&self) -> RawValues {
+        let entry = |Lease { metadata, spec }| {
+            let written = json!({"labels": metadata.labels, "annotations": metadata.annotations});
+            let lease = json!({"metadata": written, "spec": spec});
+            (metadata.name.unwrap(), lease)
+        };
+        let leases = self.leases.list(&ListParams::default()).await.unwrap();
+        leases.into_iter().map(entry).collect()
+    }
+
+    async fn load(&self, values: &RawValues) {
+        let options = PatchParams::apply("recording").force();
+        for (name, value) in values {
+            let mut lease: Lease = serde_json::from_value(value.clone()).unwrap();
+            lease.metadata.name = Some(name.clone());
+            let patch = Patch::Apply(lease);
+            self.leases.patch(name, &options, &patch).await.unwrap();
+        }
+    }
+}
+
+mod essential {
+    use super::*;
+    use crate::scenarios::recordings::{Recording, assert_opens_whole};
+
+    #[tokio::test]
+    async fn what_a_release_has_stored_opens_whole() {
+        for recording in Recording::read_all::<LeaseNamespace>() {
+            let server = LeaseNamespace::empty().await;
+            assert_opens_whole(&server, &recording.moved_to_now()).await;
+        }
+    }
+}
+
+mod recorder {
+    use super::*;
+    use crate::scenarios::recordings::recorder::record;
+
+    #[tokio::test]
+    #[ignore = "writes the samples of the version in PAWL_OTHER_CHECKOUT"]
+    async fn record_the_other_version() {
+        let server = LeaseNamespace::empty().await;
+        record(&server).await.save::<LeaseNamespace>();
+    }
+}
