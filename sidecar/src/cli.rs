@@ -5,10 +5,16 @@
     reason = "the doc comments are the help text"
 )]
 
-use std::{ffi::OsString, net::SocketAddr, path::PathBuf, process::ExitCode, time::Duration};
+use std::{
+    ffi::OsString,
+    net::{Ipv4Addr, SocketAddr},
+    path::PathBuf,
+    process::ExitCode,
+    time::Duration,
+};
 
 use clap::Parser;
-use pawl_crds::{ApiDuration, LeaderKey};
+use pawl_crds::{ApiDuration, LeaderKey, names::DEFAULT_ADMIN_PORT};
 use pawl_kit::{
     cli::{self, LogArgs},
     config::{ConfigError, SettingName, parse_address, parse_number, resolve_identity},
@@ -19,6 +25,7 @@ use pawl_lock::Owner;
 use crate::{
     engine::{EngineLimits, OnTerm},
     file_access::FileAccess,
+    pod::is_in_pod,
     policy::PolicyTrust,
     private,
 };
@@ -171,15 +178,15 @@ pub struct Args {
     #[arg(long, env = "PAWL_LEADER", value_name = "POLICY/KEY", hide = true)]
     leader: Option<LeaderKey>,
 
-    /// Address of /livez, /readyz, /metrics and /status
+    /// Address of /livez, /readyz, /metrics and /status. Default: 127.0.0.1:4601, or 0.0.0.0:4601 in
+    /// a Kubernetes pod and in Pawl's image
     #[arg(
         long,
         env = "PAWL_ADMIN",
         value_name = "IP:PORT",
-        default_value = "0.0.0.0:4601",
         help_heading = "Operation"
     )]
-    admin: String,
+    admin: Option<String>,
     /// How long leases stay valid after SIGTERM before they are lost as `draining`. At most 1h; at
     /// least 3s with --on-term release
     #[arg(
@@ -387,7 +394,7 @@ impl TryFrom<Args> for SidecarConfig {
             },
             copy_cli,
             leader,
-            admin: parse_address(ADMIN, &admin)?,
+            admin: parse_admin_address(admin.as_deref())?,
             drain_timeout: parse_drain_timeout(&drain_timeout)?,
             on_term,
             hash_keys,
@@ -432,6 +439,16 @@ fn parse_listen_address(text: &str, policies: &PolicySource) -> Result<SocketAdd
     let remedy =
         "use a loopback address such as 127.0.0.1:4600, or --socket to serve other containers";
     Err(ConfigError::new(LISTEN, problem, remedy))
+}
+
+/// Parses the address of the admin port, which has no authentication. In a pod, the kubelet and
+/// Prometheus must be able to reach it.
+pub(crate) fn parse_admin_address(text: Option<&str>) -> Result<SocketAddr, ConfigError> {
+    match text {
+        Some(text) => parse_address(ADMIN, text),
+        None if is_in_pod() => Ok((Ipv4Addr::UNSPECIFIED, DEFAULT_ADMIN_PORT).into()),
+        None => Ok((Ipv4Addr::LOCALHOST, DEFAULT_ADMIN_PORT).into()),
+    }
 }
 
 fn parse_drain_timeout(text: &str) -> Result<Duration, ConfigError> {

@@ -23,6 +23,7 @@ pub mod copy_cli;
 pub mod engine;
 pub mod file_access;
 pub mod metrics;
+mod pod;
 pub mod policy;
 mod private;
 pub mod probe;

@@ -16,13 +16,9 @@ use std::{
     time::Duration,
 };
 
-use pawl_crds::names::DEFAULT_ADMIN_PORT;
-use pawl_kit::{
-    clock::Clock,
-    config::{EX_USAGE, parse_address},
-};
+use pawl_kit::{clock::Clock, config::EX_USAGE};
 
-use crate::cli::{ADMIN, PROGRAM};
+use crate::cli::{ADMIN, PROGRAM, parse_admin_address};
 
 /// The flag that selects the probe. It must be the first argument.
 pub const FLAG: &str = "--probe";
@@ -43,10 +39,9 @@ pub fn main() -> ExitCode {
     let configured = std::env::var(ADMIN.env)
         .ok()
         .filter(|text| !text.is_empty());
-    let admin = match configured.as_deref().map(|text| parse_address(ADMIN, text)) {
-        None => SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), DEFAULT_ADMIN_PORT),
-        Some(Ok(admin)) => admin,
-        Some(Err(error)) => {
+    let admin = match parse_admin_address(configured.as_deref()) {
+        Ok(admin) => admin,
+        Err(error) => {
             eprintln!("{PROGRAM}: {error}");
             return ExitCode::from(EX_USAGE);
         }

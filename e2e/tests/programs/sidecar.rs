@@ -20,6 +20,7 @@ mod refusals;
 mod slow_store;
 mod tls;
 mod user_namespaces {
+    mod admin_port;
     mod host_names;
     mod suspend;
 }

@@ -20,7 +20,7 @@ fn only_the_policy_directory_is_required() {
     let config = parse(&["--policies", "/p"]).unwrap();
     assert_eq!(directory(&config), "/p");
     assert_eq!(config.listen.to_string(), "127.0.0.1:4600");
-    assert_eq!(config.admin.to_string(), "0.0.0.0:4601");
+    assert_eq!(config.admin.port(), 4601);
     assert_eq!(config.drain_timeout, Duration::ZERO);
     assert_eq!(config.limits, EngineLimits::default());
 
