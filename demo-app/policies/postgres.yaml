@@ -6,5 +6,5 @@ spec:
   purpose: Correctness
   backend:
     postgres:
-      url: postgres://pawl-demo-postgres:5432/bank
+      url: postgres://pawl-demo-postgres:5432/bank?sslmode=disable
       credentialsSecretRef: {name: pawl-demo-postgres}

@@ -1,5 +1,6 @@
 # Rows and advisory locks of a Postgres: safe, and no commit waits for the disk. Needs a direct connection, not one through
 # a pooler. The Secret `db` in the same namespace has `username` and `password`.
+# For a server without TLS, add ?sslmode=disable to the URL.
 apiVersion: pawl.dev/v1alpha1
 kind: LockPolicy
 metadata:

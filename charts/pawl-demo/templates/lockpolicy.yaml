@@ -5,7 +5,7 @@
 purpose: Correctness
 backend:
   postgres:
-    url: postgres://{{ $name }}-postgres:5432/bank
+    url: postgres://{{ $name }}-postgres:5432/bank?sslmode=disable
     mode: {{ if eq $backend "postgres-row" }}Row{{ else }}Advisory{{ end }}
     credentialsSecretRef:
       name: {{ $name }}-postgres

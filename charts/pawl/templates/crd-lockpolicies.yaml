@@ -473,7 +473,7 @@ spec:
                         pattern: ^[a-z_][a-z0-9_]*$
                         type: string
                       tls:
-                        description: TLS settings for the server, whose certificate is always verified. Not allowed with a Unix socket. If unset, the connection is encrypted only if the URL's sslmode says so.
+                        description: TLS settings for the server, whose certificate is always verified. Not allowed with a Unix socket. If unset, the URL's sslmode or its default decides whether TLS is used.
                         properties:
                           caSecretRef:
                             description: Secret that contains the trusted certificate authorities (one or more PEM certificates). Reloaded when it changes. If unset, the system's CAs are used, or the public web CAs if the system has none.
@@ -524,7 +524,7 @@ spec:
                         type: array
                         x-kubernetes-list-type: set
                       url:
-                        description: "The server and database: postgres://host:port/database. The port defaults to 5432. The URL may contain a user name, but no password: put that in the Secret. It may list up to 8 servers of one cluster, as in postgres://a:5432,b:5432/database. The sidecar then uses the primary, and refuses servers that do not form one cluster. ?sslmode=require, verify-ca and verify-full all enable TLS and verify the server's certificate and name, but verify-ca with tls.caSecretRef accepts any name. ?sslmode=disable changes nothing. For a Unix socket on the sidecar's machine, use postgres:///database?host=/run/postgresql. Other parameters are not allowed. Up to 512 characters."
+                        description: "The server and database: postgres://host:port/database. The port defaults to 5432. The URL may contain a user name, but no password: put that in the Secret. It may list up to 8 servers of one cluster, as in postgres://a:5432,b:5432/database. The sidecar then uses the primary, and refuses servers that do not form one cluster. ?sslmode=require, verify-ca and verify-full all enable TLS and verify the server's certificate and name, but verify-ca with tls.caSecretRef accepts any name. ?sslmode=disable connects in plain text. The default is require, or disable if all servers are on the loopback. For a Unix socket on the sidecar's machine, use postgres:///database?host=/run/postgresql. Other parameters are not allowed. Up to 512 characters."
                         maxLength: 512
                         minLength: 1
                         type: string

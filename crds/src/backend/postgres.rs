@@ -1,5 +1,8 @@
 //! `spec.backend.postgres`: rows in a `PostgreSQL` table, with or without advisory locks.
 
+use std::net::IpAddr;
+
+use pawl_lock::url::UrlParts;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -41,10 +44,10 @@ pub struct PostgresSpec {
     /// servers of one cluster, as in `postgres://a:5432,b:5432/database`. The sidecar then uses the
     /// primary, and refuses servers that do not form one cluster. `?sslmode=require`, `verify-ca`
     /// and `verify-full` all enable TLS and verify the server's certificate and name, but
-    /// `verify-ca` with `tls.caSecretRef` accepts any name. `?sslmode=disable` changes nothing.
-    /// For a Unix socket on the sidecar's machine, use
-    /// `postgres:///database?host=/run/postgresql`. Other parameters are not allowed. Up to 512
-    /// characters.
+    /// `verify-ca` with `tls.caSecretRef` accepts any name. `?sslmode=disable` connects in plain
+    /// text. The default is `require`, or `disable` if all servers are on the loopback. For a Unix
+    /// socket on the sidecar's machine, use `postgres:///database?host=/run/postgresql`. Other
+    /// parameters are not allowed. Up to 512 characters.
     #[schemars(length(min = 1, max = MAX_ADDRESS_LENGTH))]
     pub url: String,
     /// How a lock is stored. Advisory uses a row plus an advisory lock on one pinned connection per
@@ -75,7 +78,7 @@ pub struct PostgresSpec {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub credentials_secret_ref: Option<CredentialsSecretRef>,
     /// TLS settings for the server, whose certificate is always verified. Not allowed with a Unix
-    /// socket. If unset, the connection is encrypted only if the URL's `sslmode` says so.
+    /// socket. If unset, the URL's `sslmode` or its default decides whether TLS is used.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub tls: Option<TlsSpec>,
     /// With Require, the server must prove over TLS that it knows the password, as with libpq's
@@ -91,20 +94,35 @@ impl PostgresSpec {
         self.split_ssl_mode().0
     }
 
-    /// Returns whether connections use TLS, because `tls` is set or the URL's `sslmode` demands it.
+    /// Returns whether connections use TLS. Without `tls` and an `sslmode`, they do unless they stay
+    /// on this machine.
     pub fn uses_tls(&self) -> bool {
-        self.tls.is_some() || self.split_ssl_mode().1 != "disable"
+        match self.split_ssl_mode().1 {
+            _ if self.tls.is_some() => true,
+            Some(mode) => mode != "disable",
+            None => !UrlParts::split(&self.url).server.split(',').all(is_local),
+        }
     }
 
     /// Returns whether the URL asks to verify only the issuer of the server's certificate.
     pub fn verifies_only_ca(&self) -> bool {
-        self.split_ssl_mode().1 == "verify-ca"
+        self.split_ssl_mode().1 == Some("verify-ca")
     }
 
-    fn split_ssl_mode(&self) -> (&str, &str) {
-        let parts = self.url.split_once("?sslmode=");
-        parts.unwrap_or((&self.url, "disable"))
+    fn split_ssl_mode(&self) -> (&str, Option<&str>) {
+        match self.url.split_once("?sslmode=") {
+            Some((url, mode)) => (url, Some(mode)),
+            None => (&self.url, None),
+        }
     }
+}
+
+/// Returns whether a `host[:port]` is on the loopback. The URL of a Unix socket has an empty one.
+fn is_local(server: &str) -> bool {
+    let (host, _) = UrlParts::split(server).host_and_port();
+    host.is_empty()
+        || host.eq_ignore_ascii_case("localhost")
+        || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
 fn default_schema() -> String {

@@ -201,7 +201,7 @@ pub(super) fn a_lost_lock_leaves_a_log_line_a_count_an_event_and_an_alert(kube: 
 
     monitoring::install(kube);
     start_postgres(kube, NAMESPACE);
-    let backend = "{postgres: {url: 'postgres://db:5432/app', credentialsSecretRef: {name: db}}}";
+    let backend = "{postgres: {url: 'postgres://db:5432/app?sslmode=disable', credentialsSecretRef: {name: db}}}";
     kube.apply(NAMESPACE, &policy_manifest("jobs", backend, ""));
     kube.wait_for_pod(NAMESPACE, "db");
 

@@ -14,6 +14,8 @@ use crate::policy::OptionalLogin;
 mod parameters;
 mod postgres;
 
+pub(super) use postgres::prefer_tls_field;
+
 /// The remedy for a URL, if there is no more specific one.
 pub(super) const SEE_URLS: &str = "see docs/backend-urls.md for the URL formats";
 
@@ -44,6 +46,8 @@ pub(super) struct BackendUrl {
     pub(super) has_password: bool,
     /// The files that stand in for the Secrets of the field `tls`.
     pub(super) tls_files: Vec<(SecretFile, PathBuf)>,
+    /// Whether the `sslmode=disable` in `spec` comes from `PGSSLMODE`, and so is only a default.
+    pub(super) is_tls_disabled_by_variable: bool,
 }
 
 /// Why a URL is refused. The texts never repeat the URL, because it may contain a password.
@@ -136,6 +140,7 @@ impl BackendUrl {
             has_password: login.password.is_some(),
             login,
             tls_files: Vec::new(),
+            is_tls_disabled_by_variable: false,
         };
         match kind {
             BackendKind::Postgres => postgres::apply_settings(&mut parsed, settings, variable)?,

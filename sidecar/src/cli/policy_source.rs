@@ -12,7 +12,7 @@ use pawl_lock::invisible;
 use serde_json::{Value, json};
 
 use super::{
-    backend_url::{BackendUrl, ReadVariable, SEE_URLS},
+    backend_url::{BackendUrl, ReadVariable, SEE_URLS, prefer_tls_field},
     check_directory,
 };
 use crate::{policy::InlinePolicy, private};
@@ -217,6 +217,13 @@ fn build_policy(url: BackendUrl, assignments: &[&str]) -> Result<InlinePolicy, C
                 "check for an unset variable",
             ));
         }
+    }
+
+    // A default must not contradict a field `tls` that `--set` has added.
+    if url.is_tls_disabled_by_variable
+        && let Some(spec) = document.pointer_mut("/spec/backend/postgres")
+    {
+        prefer_tls_field(spec);
     }
 
     let refusal = |setting, error: &dyn std::error::Error| {

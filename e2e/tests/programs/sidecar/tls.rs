@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use hyper::Method;
 use pawl_e2e::{
+    harness::wait_for,
     server::{
         certs::{CertificateAuthority, TlsIdentity},
         postgres::{PostgresOptions, PostgresServer},
@@ -147,4 +148,48 @@ async fn sslmode_enables_verified_tls() {
     let is_encrypted = "SELECT DISTINCT ssl FROM pg_stat_ssl JOIN pg_stat_activity USING (pid) \
                         WHERE application_name = 'pawl/trusting'";
     assert_eq!(server.sql(is_encrypted), ["t"]);
+}
+
+/// Returns a policy whose address reaches the server, but does not count as the loopback.
+fn remote_postgres_spec(server: &PostgresServer, query: &str) -> Value {
+    let url = format!("postgres://postgres@0.0.0.0:{}/postgres", server.port());
+    json!({"purpose": "Correctness", "backend": {"postgres": {"url": url + query}}})
+}
+
+#[tokio::test]
+async fn off_the_loopback_postgres_uses_tls_without_an_sslmode() {
+    let authority = CertificateAuthority::new("ours");
+    let server = PostgresServer::start(PostgresOptions {
+        tls: Some((authority.issue(&["0.0.0.0"]), authority.certificate())),
+        ..PostgresOptions::default()
+    });
+    let trust_store = tempfile::NamedTempFile::new().unwrap();
+    std::fs::write(&trust_store, authority.certificate()).unwrap();
+
+    let environment = [("SSL_CERT_FILE", trust_store.path().into())];
+    let spec = remote_postgres_spec(&server, "");
+    let sidecar = SidecarProcess::start_with_env(&environment, "remote", &spec).await;
+    acquire(&sidecar, "a", r#"{"wait":"20s"}"#).await;
+
+    let is_encrypted = "SELECT DISTINCT ssl FROM pg_stat_ssl JOIN pg_stat_activity USING (pid) \
+                        WHERE application_name = 'pawl/remote'";
+    assert_eq!(server.sql(is_encrypted), ["t"]);
+}
+
+/// The edit keeps the storage location, so a running sidecar accepts it even for `Correctness`.
+#[tokio::test]
+async fn a_postgres_without_tls_is_refused_until_the_policy_disables_tls() {
+    let server = PostgresServer::start(PostgresOptions::default());
+    let sidecar = SidecarProcess::start(&remote_postgres_spec(&server, "")).await;
+    let path = SidecarProcess::lock_path("a");
+
+    let refusal = call(&sidecar, "POST", &path, r#"{"wait":"2s"}"#).await;
+    assert_eq!(refusal.body["code"], "backend_tls", "{refusal:?}");
+    let text = refusal.body.to_string();
+    assert!(text.contains("sslmode=disable"), "{text}");
+
+    sidecar.edit_policy(&remote_postgres_spec(&server, "?sslmode=disable"));
+    wait_for("a grant")
+        .until(async || call(&sidecar, "POST", &path, "").await.status == 200)
+        .await;
 }

@@ -2,9 +2,8 @@
 //! `psql`. No variable selects the server or the database, because the lock would then depend on
 //! the environment of each caller.
 
-use std::net::IpAddr;
-
 use pawl_kit::secrets::Secret;
+use serde_json::Value;
 
 use super::{
     BackendUrl, BackendUrlError, ReadVariable,
@@ -12,6 +11,8 @@ use super::{
     percent_decode, split_path,
 };
 use crate::policy::OptionalLogin;
+
+const TLS_DISABLED: &str = "?sslmode=disable";
 
 /// A host name or the directory of a Unix socket, and its port if the URL has one.
 struct Server {
@@ -69,7 +70,7 @@ pub(super) fn apply_settings(
             )
         }
         _ => {
-            let query = apply_tls(url, settings, &servers, url_wants_tls)?;
+            let query = apply_tls(url, settings, url_wants_tls)?;
             let servers: Vec<String> = servers.iter().map(Server::authority).collect();
             format!("postgres://{}/{database}{query}", servers.join(","))
         }
@@ -120,11 +121,6 @@ fn resolve_servers(
 }
 
 impl Server {
-    fn is_loopback(&self) -> bool {
-        self.host.eq_ignore_ascii_case("localhost")
-            || self.host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
-    }
-
     fn authority(&self) -> String {
         let port = self.port.as_ref().map(|port| format!(":{port}"));
         let port = port.unwrap_or_default();
@@ -161,7 +157,6 @@ fn add_default_login(login: &mut OptionalLogin, servers: &[Server], variable: Re
 fn apply_tls(
     url: &mut BackendUrl,
     mut settings: ConnectionSettings,
-    servers: &[Server],
     url_wants_tls: bool,
 ) -> Result<String, BackendUrlError> {
     let trusts_system = settings.get(Setting::Authorities) == Some("system");
@@ -171,10 +166,8 @@ fn apply_tls(
             .any(|setting| settings.get(*setting).is_some());
     let described_mode = settings.describe(Setting::SslMode);
     let mode = match settings.get(Setting::SslMode) {
-        // libpq would try TLS first, so nothing may cross a network in plain text.
-        None if !settings.wants_tls() && servers.iter().all(Server::is_loopback) => {
-            return Ok(String::new());
-        }
+        // The policy's default applies.
+        None if !settings.wants_tls() => return Ok(String::new()),
         None => "require",
         Some("disable") if is_required => {
             let problem = format!(
@@ -186,9 +179,10 @@ fn apply_tls(
                 "set sslmode=require in the URL",
             ));
         }
-        // A default must not contradict a field `tls` that `--set` adds.
-        Some("disable") if !url_wants_tls => return Ok(String::new()),
-        Some("disable") => return Ok("?sslmode=disable".to_owned()),
+        Some("disable") => {
+            url.is_tls_disabled_by_variable = !url_wants_tls;
+            return Ok(TLS_DISABLED.to_owned());
+        }
         Some(mode @ ("require" | "verify-ca" | "verify-full")) => mode,
         Some(_) => {
             return Err(BackendUrlError::new(
@@ -207,4 +201,13 @@ fn apply_tls(
     }
     url.add_tls_files(&settings)?;
     Ok(query)
+}
+
+/// Removes the URL's `sslmode=disable` if `spec` has the field `tls`.
+pub(in crate::cli) fn prefer_tls_field(spec: &mut Value) {
+    if spec.get("tls").is_some()
+        && let Some(url) = spec["url"].as_str()
+    {
+        spec["url"] = url.trim_end_matches(TLS_DISABLED).into();
+    }
 }

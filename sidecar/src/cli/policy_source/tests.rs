@@ -31,19 +31,19 @@ fn every_form_of_url_becomes_a_valid_policy() {
         "redlock:a:1,redis://b:2/3,c": {"redlock": {"nodes": nodes}},
         "sentinel:main@a,b:5000": {"redis": {"sentinel": {"masterName": "main", "nodes": ["a:26379", "b:5000"]}}},
         "cluster:[::1],b:7000": {"redis": {"cluster": {"nodes": ["[::1]:6379", "b:7000"]}}},
-        "postgresql://db:6432/app": {"postgres": {"url": "postgres://db:6432/app?sslmode=require"}},
+        "postgresql://db:6432/app": {"postgres": {"url": "postgres://db:6432/app"}},
         "postgres://db/app?sslmode=disable": {"postgres": {"url": "postgres://db/app?sslmode=disable"}},
         "postgres://localhost,127.0.0.2,[::1]/app": {"postgres": {"url": "postgres://localhost,127.0.0.2,[::1]/app"}},
-        "postgres://localhost/app?host=db": {"postgres": {"url": "postgres://db/app?sslmode=require"}},
+        "postgres://localhost/app?host=db": {"postgres": {"url": "postgres://db/app"}},
         "postgres://ann@a,b/app?mode=row&sslmode=require": {"postgres": {"url": "postgres://a,b/app?sslmode=require", "mode": "Row"}},
         "postgres://ann@/app?host=/run/postgresql": {"postgres": {"url": "postgres:///app?host=/run/postgresql"}},
-        "postgresql+asyncpg://[::1]:1,b/app?schema=public&pgbouncer=true": {"postgres": {"url": "postgres://[::1]:1,b/app?sslmode=require", "mode": "Row"}},
+        "postgresql+asyncpg://[::1]:1,b/app?schema=public&pgbouncer=true": {"postgres": {"url": "postgres://[::1]:1,b/app", "mode": "Row"}},
         "postgres://db/app?channel_binding=require": {"postgres": {"url": "postgres://db/app?sslmode=require", "channelBinding": "Require"}},
         "postgres://db/app?ssl=true": {"postgres": {"url": "postgres://db/app?sslmode=require"}},
         "postgres://db/app?sslmode=verify-ca&sslrootcert=system": {"postgres": {"url": "postgres://db/app?sslmode=verify-ca"}},
         "postgres://localhost/a%2Eb?host=/cloudsql/p:r:i": {"postgres": {"url": "postgres:///a.b?host=/cloudsql/p:r:i"}},
         "postgres://%2Frun%2Fpg:5433/app": {"postgres": {"url": "postgres:///app?host=/run/pg&port=5433"}},
-        "postgres://x/y?host=a,b&port=1&dbname=app": {"postgres": {"url": "postgres://a:1,b:1/app?sslmode=require"}},
+        "postgres://x/y?host=a,b&port=1&dbname=app": {"postgres": {"url": "postgres://a:1,b:1/app"}},
         "valkeys://cache?db=2": {"redis": {"url": "rediss://cache:6379/2"}},
         "redis://cache?ssl=True": {"redis": {"url": "rediss://cache:6379", "tls": {}}},
         "redis+unix:///run/redis.sock?db=1": {"redis": {"url": "unix:///run/redis.sock?db=1"}},
@@ -229,6 +229,33 @@ fn the_url_wins_over_the_variables_of_libpq() {
             .unwrap()
             .uses_tls()
     );
+}
+
+#[test]
+fn postgres_uses_tls_unless_it_is_local_or_disabled() {
+    let uses_tls = |sslmode, url, assignments: &[&str]| {
+        let policy = build_in(&[("PGSSLMODE", sslmode)], url, assignments).unwrap();
+        let postgres = policy.settings().backend.spec.postgres.as_ref();
+        postgres.unwrap().uses_tls()
+    };
+
+    for (url, expected) in [
+        ("postgres://db/app", true),
+        ("postgres://localhost,10.0.0.1:5433/app", true),
+        ("postgres://localhost.example/app", true),
+        ("postgres://[fd00::1]/app", true),
+        ("postgres://localhost/app?sslmode=require", true),
+        ("postgres://db/app?sslmode=disable", false),
+        ("postgres://localhost:1,127.0.0.2,[::1],[::1]:2/app", false),
+        ("postgres:///app?host=/run/postgresql", false),
+    ] {
+        assert_eq!(uses_tls("", url, &[]), expected, "{url}");
+    }
+
+    let set_tls = "backend.postgres.tls.serverName=db";
+    assert!(!uses_tls("disable", "postgres://db/app", &[]));
+    assert!(uses_tls("disable", "postgres://db/app", &[set_tls]));
+    assert!(build("postgres://db/app?sslmode=disable", &[set_tls]).is_err());
 }
 
 #[test]
