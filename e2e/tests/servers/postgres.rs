@@ -30,6 +30,7 @@ mod recordings;
 mod recovery;
 mod renewal_connection;
 mod repeated_acquires;
+mod replaced_holds;
 mod restores;
 mod revisions;
 mod roles;

@@ -11,8 +11,8 @@ use pawl_lock::backend::{ErrorCategory, Finding};
 use tokio::time::Instant;
 
 use super::fixture::{
-    EXTENDED, FROM_SIDECAR_SESSIONS, MODES, assert_locking_works, config_at, expect_acquire_error,
-    movable_host::MovableHost, open_backend, spawn_backend, spawn_backend_at,
+    EXTENDED, FROM_SIDECAR_SESSIONS, MODES, assert_locking_works, config_at, declare_lossless,
+    expect_acquire_error, movable_host::MovableHost, open_backend, spawn_backend, spawn_backend_at,
 };
 
 const TTL: Duration = Duration::from_secs(3);
@@ -86,11 +86,12 @@ async fn only_the_current_primary_is_used() {
 }
 
 /// In a planned switchover, the primary stops accepting writes and a standby is promoted. The holds
-/// move to the new primary.
+/// of a lossless schema move to the new primary.
 #[tokio::test]
 async fn holds_survive_a_switchover() {
     for mode in MODES {
         let first = PostgresServer::start(PostgresOptions::default());
+        declare_lossless(&first);
         let held = acquire_request("k");
         let granted = spawn_backend_at(&first, mode)
             .acquire_until_granted(&held)

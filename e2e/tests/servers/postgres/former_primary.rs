@@ -1,11 +1,10 @@
-//! A former primary keeps running after a promotion, and the schema is not declared lossless. This
-//! is why `docs/postgres-failover.md` requires that it is shut off first. A lock delay helps in
-//! these cases, but not in all.
+//! A former primary keeps running after a promotion, and the schema is not declared lossless.
 
 use std::time::Duration;
 
 use pawl_backends::postgres::PostgresMode;
 use pawl_e2e::{
+    harness::wait_for,
     server::{
         pgbouncer::PgBouncer,
         postgres::{PostgresOptions, PostgresServer, multi_host_url},
@@ -17,7 +16,7 @@ use pawl_e2e::{
     },
 };
 use serde_json::json;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep_until};
 
 use super::fixture::{movable_host::MovableHost, spec, wait_for_holds};
 
@@ -54,7 +53,7 @@ struct SplitCluster {
     _poolers: Option<[PgBouncer; 2]>,
     _host: MovableHost,
     _link: TcpProxy,
-    /// Acquired the [`KEYS`] at the former primary, and renews them at the new one.
+    /// Acquired the [`KEYS`] at the former primary, and tries to renew them at the new one.
     moved: SidecarProcess,
     /// Cannot reach the new primary.
     stranded: SidecarProcess,
@@ -65,12 +64,12 @@ struct SplitCluster {
 }
 
 impl SplitCluster {
-    async fn start(failover: Failover, mode: PostgresMode, lock_delay: &str) -> Self {
+    async fn start(failover: Failover, mode: PostgresMode) -> Self {
         eprintln!("{failover:?}, {mode:?}");
         let start_sidecar = async |url: String| {
             let ttl = format!("{}s", TTL.as_secs());
             let mut spec = spec(&url, mode);
-            spec["lease"] = json!({"ttl": ttl, "maxTtl": ttl, "lockDelay": lock_delay});
+            spec["lease"] = json!({"ttl": ttl, "maxTtl": ttl});
             SidecarProcess::start(&spec).await
         };
 
@@ -134,13 +133,6 @@ impl SplitCluster {
             promoted_at,
         }
     }
-
-    async fn assert_leases_are_held(&self) {
-        for (lease, _) in &self.leases {
-            let state = call(&self.moved, "GET", lease, "").await;
-            assert_eq!(state.status, 200, "{state:?}");
-        }
-    }
 }
 
 fn copy_database(from: &PostgresServer, to: &PostgresServer) {
@@ -151,61 +143,50 @@ fn copy_database(from: &PostgresServer, to: &PostgresServer) {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
-#[ignore = "waits for two ttls in each case"]
-async fn without_a_lock_delay_only_the_tokens_order_two_holders() {
-    for (failover, mode) in CASES {
-        let cluster = SplitCluster::start(failover, mode, "0s").await;
+async fn a_lease_that_has_moved_expires_before_the_former_primary_grants_its_key() {
+    assert_moved_leases_expire(CASES[0]).await;
+}
 
-        for (key, (_, first_token)) in KEYS.iter().zip(&cluster.leases) {
-            let (_, second_token) = acquire(&cluster.stranded, key, WAIT).await;
-            assert!(second_token > *first_token, "{key}");
-        }
-
-        sleep(TTL).await;
-        cluster.assert_leases_are_held().await;
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "waits for a ttl in each case"]
+async fn that_holds_however_the_lease_moves() {
+    for &case in &CASES[1..] {
+        assert_moved_leases_expire(case).await;
     }
+}
+
+async fn assert_moved_leases_expire((failover, mode): (Failover, PostgresMode)) {
+    let cluster = SplitCluster::start(failover, mode).await;
+
+    for (key, (lease, first_token)) in KEYS.iter().zip(&cluster.leases) {
+        let (_, second_token) = acquire(&cluster.stranded, key, WAIT).await;
+        assert!(second_token > *first_token, "{key}");
+
+        let state = call(&cluster.moved, "GET", lease, "").await;
+        assert_eq!(state.status, 410, "{key} has two holders");
+        assert_eq!(state.body["reason"], "expired", "{state:?}");
+    }
+
+    wait_for("the log to name the cause")
+        .until(async || cluster.moved.log().contains("before a failover"))
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 #[ignore = "waits for a whole recovery pause"]
-async fn a_lock_delay_covers_45_seconds() {
+async fn the_pause_covers_a_former_primary_that_is_used_for_45_seconds() {
     for (failover, mode) in CASES {
-        assert_lock_delay_covers_45_seconds(failover, mode).await;
+        let cluster = SplitCluster::start(failover, mode).await;
+        let (lease, first_token) = acquire(&cluster.stranded, "unreplicated", WAIT).await;
+        let status = async || call(&cluster.stranded, "GET", &lease, "").await.status;
+
+        // The rest of the 45 s is for the shutdown.
+        sleep_until(cluster.promoted_at + Duration::from_millis(44_500)).await;
+        cluster.former.crash();
+        assert_eq!(status().await, 200);
+
+        let (_, second_token) = acquire(&cluster.moved, "unreplicated", WAIT).await;
+        assert_eq!(status().await, 410);
+        assert!(second_token > first_token);
     }
-}
-
-async fn assert_lock_delay_covers_45_seconds(failover: Failover, mode: PostgresMode) {
-    let cluster = SplitCluster::start(failover, mode, "45s").await;
-    let (unreplicated, first_token) = acquire(&cluster.stranded, "unreplicated", WAIT).await;
-
-    // The lock delay protects the leases that have moved.
-    let mut reasons = KEYS.map(|_| json!(null));
-    let contend = async {
-        loop {
-            for (key, reason) in KEYS.iter().zip(&mut reasons) {
-                let path = SidecarProcess::lock_path(key);
-                let response = call(&cluster.stranded, "POST", &path, r#"{"wait":"200ms"}"#).await;
-                assert_ne!(response.status, 200, "{key} has two holders");
-                *reason = response.body["reason"].clone();
-            }
-        }
-    };
-    // The rest of the 45 s is for the shutdown.
-    let shut_off_at = cluster.promoted_at + Duration::from_millis(44_500);
-    let _elapsed = timeout_at(shut_off_at, contend).await;
-    cluster.former.crash();
-
-    assert_eq!(reasons, ["lock_delay"; 2]);
-    cluster.assert_leases_are_held().await;
-
-    // The pause protects the lease that the former primary has renewed until now.
-    let status = async || {
-        call(&cluster.stranded, "GET", &unreplicated, "")
-            .await
-            .status
-    };
-    assert_eq!(status().await, 200);
-    let (_, second_token) = acquire(&cluster.moved, "unreplicated", WAIT).await;
-    assert_eq!(status().await, 410);
-    assert!(second_token > first_token);
 }

@@ -1,7 +1,7 @@
 //! The rows of `docs/maintenance.md` for Postgres. [`super::failovers`] has the switchovers of a
 //! schema that is declared lossless.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use pawl_backends::postgres::PostgresMode;
 use pawl_e2e::{
@@ -55,7 +55,7 @@ async fn a_rolling_restart_costs_nothing() {
 
 #[tokio::test]
 #[ignore = "waits for the default pause of 105 s"]
-async fn a_switchover_pauses_grants_and_costs_no_lease() {
+async fn a_switchover_pauses_grants_and_lets_the_leases_expire() {
     let [primary, standby] = start_synchronous_pair();
     let url = multi_host_url([primary.port(), standby.port()]);
     let maintenance = Maintenance::start(&spec(&url, PostgresMode::Advisory)).await;
@@ -64,7 +64,9 @@ async fn a_switchover_pauses_grants_and_costs_no_lease() {
     standby.promote();
 
     let report = maintenance.finish("Postgres: switchover").await;
-    report.assert_harmless();
+    let reasons: BTreeSet<_> = report.lost_leases.iter().map(String::as_str).collect();
+    assert_eq!(reasons, ["expired"].into(), "{report:#?}");
+    assert!(report.violations.is_empty(), "{report:#?}");
     report.assert_gaps_within(Duration::from_secs(105) + SHORT_GAP);
 }
 

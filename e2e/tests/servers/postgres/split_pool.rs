@@ -1,4 +1,5 @@
-//! For a moment after a promotion, one PgBouncer has a connection to each primary.
+//! For a moment after a promotion, one PgBouncer has a connection to each primary. The schema is
+//! declared lossless, because only then does the new primary extend earlier holds.
 
 use std::time::Duration;
 
@@ -14,7 +15,8 @@ use tokio::{task::JoinSet, time::sleep};
 use tokio_postgres::{Client, NoTls};
 
 use super::fixture::{
-    EXTENDED, config_at, movable_host::MovableHost, open_backend, spawn_backend_at, wait_for_holds,
+    EXTENDED, config_at, declare_lossless, movable_host::MovableHost, open_backend,
+    spawn_backend_at, wait_for_holds,
 };
 
 const TTL: Duration = Duration::from_secs(10);
@@ -52,6 +54,7 @@ impl OpenTransaction {
 #[ignore = "waits for more than a ttl"]
 async fn a_hold_that_was_renewed_at_the_former_primary_stays_locked_at_the_new_one() {
     let former = PostgresServer::start(PostgresOptions::default());
+    declare_lossless(&former);
     let primary = former.start_streaming_standby();
     let host = MovableHost::start(former.port()).await;
     let pooler = PgBouncer::start_through(host.port, "transaction", 2);
@@ -87,7 +90,6 @@ async fn a_hold_that_was_renewed_at_the_former_primary_stays_locked_at_the_new_o
         assert_eq!(sidecar.renew(&second, second_token).await, EXTENDED);
         sleep(TTL / 5).await;
     }
-    primary.end_recovery_pause();
     let rival = spawn_backend_at(&primary, PostgresMode::Row);
     rival.expect_busy(&acquire_request("second")).await;
 }

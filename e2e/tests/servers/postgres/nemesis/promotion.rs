@@ -1,4 +1,4 @@
-//! Shuts off the primary and promotes its standby, after random faults and under contention.
+//! Promotes a standby and shuts off its primary, after random faults and under contention.
 //!
 //! `make nemesis BACKEND=promotion SEED=7 SECONDS=0` repeats one round.
 
@@ -62,6 +62,8 @@ struct PromotionPlan {
     /// How far the standby's clock is ahead.
     clock_offset_secs: i64,
     is_shutdown_clean: bool,
+    /// Whether some sidecars keep using the former primary for a while after the promotion.
+    is_shut_off_late: bool,
 }
 
 impl PromotionPlan {
@@ -80,6 +82,7 @@ impl PromotionPlan {
             lag: max_lag.mul_f64(rng.random()),
             clock_offset_secs,
             is_shutdown_clean: rng.random_bool(0.3),
+            is_shut_off_late: matches!(seed % ROUND_COUNT, 4 | 7 | 8),
         }
     }
 }
@@ -132,8 +135,20 @@ impl PromotionHarness {
         }
     }
 
+    /// Promotes the standby while the primary runs, and moves one sidecar after another to it.
+    async fn split(&self) {
+        self.standby.promote();
+        for proxy in &self.proxies {
+            proxy.close_connections();
+            sleep(self.plan.ttl * 2).await;
+        }
+    }
+
     /// Shuts off the primary and promotes the standby. Returns when the pause is over.
     async fn fail_over(&self) {
+        if self.plan.is_shut_off_late {
+            self.split().await;
+        }
         if self.plan.is_shutdown_clean {
             self.primary.stop();
         } else {
@@ -141,7 +156,9 @@ impl PromotionHarness {
         }
         let shut_off_at = Instant::now();
 
-        self.standby.promote();
+        if !self.plan.is_shut_off_late {
+            self.standby.promote();
+        }
         wait_for("a sidecar to start the next epoch")
             .until(async || {
                 self.standby
@@ -213,6 +230,10 @@ pub(super) async fn run_round(seed: u64) {
     let harness = PromotionHarness::start(plan).await;
     let workload = SteadyWorkload::start_random(&harness.sidecars, &KEYS, TTL, &mut rng);
     wait_for_grants(&workload, &KEYS, 0).await;
+    // Few of those leases are long enough to move and then outlast their ttl, but a leader's is.
+    let leaders = plan
+        .is_shut_off_late
+        .then(|| SteadyWorkload::start(&harness.sidecars));
 
     // One sidecar gets no responses from shortly before the replication stalls. The standby may
     // thus have grants that this sidecar does not know of.
@@ -243,6 +264,11 @@ pub(super) async fn run_round(seed: u64) {
     );
 
     assert_eq!(violations_except_losses(&history), [], "seed {seed}");
+    if let Some(history) = leaders.map(SteadyWorkload::finish) {
+        let name = format!("promotion-{seed}-leaders");
+        write_history(&history_directory(), &name, &history);
+        assert_eq!(violations_except_losses(&history), [], "seed {seed}");
+    }
 }
 
 /// The control: the standby misses the grant of a leader, whose sidecar is then frozen. Its caller
@@ -258,6 +284,7 @@ async fn a_pause_that_is_ended_at_once_gives_two_holders() {
             lag: Duration::ZERO,
             clock_offset_secs: 0,
             is_shutdown_clean: false,
+            is_shut_off_late: false,
         })
         .await;
         harness.standby.stop_replication();
