@@ -5,6 +5,7 @@ mod alone {
     mod frozen_primary;
     mod waiters;
 }
+mod backups;
 mod cluster;
 mod conformance;
 mod failovers;

@@ -145,7 +145,7 @@ async fn a_role_that_may_not_upgrade_is_told_which_sql_to_run() {
     let config = || as_user(config_at(&server.url(), PostgresMode::Row), "app", "");
 
     let error = expect_acquire_error(config(), ErrorCategory::Config).await;
-    for advice in ["log in as the functions' owner,", "upkeep.sql of Pawl"] {
+    for advice in ["log in as the functions' owner,", "backups.sql of Pawl"] {
         assert!(error.to_string().contains(advice), "{error}");
     }
 

@@ -185,7 +185,7 @@ async fn the_next_login_locks_and_dumps_and_the_first_can_be_dropped() {
 }
 
 /// The sidecar logs in as `schema_owner`. `application` owns the database and a table in it.
-/// `backup` owns nothing, so it is not a trusted role.
+/// `backup` is created after the schema. It owns nothing, so it is not a trusted role.
 #[tokio::test]
 async fn each_documented_grant_allows_a_dump_and_only_membership_a_restore() {
     let page = "docs/backends/postgres.md";
@@ -201,9 +201,11 @@ async fn each_documented_grant_allows_a_dump_and_only_membership_a_restore() {
         server.sql(
             "CREATE ROLE schema_owner LOGIN; GRANT CREATE ON DATABASE postgres TO schema_owner;
              CREATE ROLE application LOGIN; ALTER DATABASE postgres OWNER TO application;
-             CREATE ROLE backup LOGIN; SET ROLE application;
-             CREATE TABLE orders AS SELECT 42 AS id; GRANT SELECT ON orders TO backup",
+             SET ROLE application; CREATE TABLE orders AS SELECT 42 AS id",
         );
+        assert_locking_works(config_of(&server, "schema_owner")).await;
+        server.sql("CREATE ROLE backup LOGIN; GRANT SELECT ON orders TO backup");
+
         let directory = tempfile::tempdir().unwrap();
         let run = |line: &str| {
             Command::new("sh")
@@ -214,14 +216,9 @@ async fn each_documented_grant_allows_a_dump_and_only_membership_a_restore() {
                 .unwrap()
         };
         let dump = || run("pg_dump --clean --if-exists --file dump.sql DATABASE");
-        assert!(dump().status.success());
-
-        assert_locking_works(config_of(&server, "schema_owner")).await;
         let error = String::from_utf8(dump().stderr).unwrap();
-        assert!(
-            error.contains("permission denied for schema pawl"),
-            "{error}"
-        );
+        let is_denied = error.contains("permission denied for schema pawl");
+        assert_eq!(is_denied, login == "backup", "{error}");
 
         server.sql(&code_block(page, remedy).replace("backup", login));
         assert!(dump().status.success(), "{remedy}");
