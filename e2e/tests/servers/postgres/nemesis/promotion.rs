@@ -62,7 +62,8 @@ struct PromotionPlan {
     /// How far the standby's clock is ahead.
     clock_offset_secs: i64,
     is_shutdown_clean: bool,
-    /// Whether some sidecars keep using the former primary for a while after the promotion.
+    /// Whether some sidecars keep using the former primary for a while after the promotion. There is
+    /// no lag then, so that the new primary has the holds that move to it.
     is_shut_off_late: bool,
 }
 
@@ -82,7 +83,7 @@ impl PromotionPlan {
             lag: max_lag.mul_f64(rng.random()),
             clock_offset_secs,
             is_shutdown_clean: rng.random_bool(0.3),
-            is_shut_off_late: matches!(seed % ROUND_COUNT, 4 | 7 | 8),
+            is_shut_off_late: matches!(seed % ROUND_COUNT, 4 | 8),
         }
     }
 }
@@ -135,20 +136,20 @@ impl PromotionHarness {
         }
     }
 
-    /// Promotes the standby while the primary runs, and moves one sidecar after another to it.
-    async fn split(&self) {
+    /// Promotes the standby while the primary runs, and moves the leader's sidecar to it. The other
+    /// sidecars keep contending at the former primary.
+    async fn split(&self, leaders: &SteadyWorkload) {
+        let history = leaders.history();
+        let leader = grants(&history, LEADER_KEY).last().unwrap().sidecar;
+
         self.standby.promote();
-        for proxy in &self.proxies {
-            proxy.close_connections();
-            sleep(self.plan.ttl * 2).await;
-        }
+        self.proxies[leader].close_connections();
+        sleep(self.plan.ttl * 3).await;
     }
 
-    /// Shuts off the primary and promotes the standby. Returns when the pause is over.
+    /// Shuts off the primary, and promotes the standby unless [`Self::split`] has. Returns when the
+    /// pause is over.
     async fn fail_over(&self) {
-        if self.plan.is_shut_off_late {
-            self.split().await;
-        }
         if self.plan.is_shutdown_clean {
             self.primary.stop();
         } else {
@@ -230,10 +231,6 @@ pub(super) async fn run_round(seed: u64) {
     let harness = PromotionHarness::start(plan).await;
     let workload = SteadyWorkload::start_random(&harness.sidecars, &KEYS, TTL, &mut rng);
     wait_for_grants(&workload, &KEYS, 0).await;
-    // Few of those leases are long enough to move and then outlast their ttl, but a leader's is.
-    let leaders = plan
-        .is_shut_off_late
-        .then(|| SteadyWorkload::start(&harness.sidecars));
 
     // One sidecar gets no responses from shortly before the replication stalls. The standby may
     // thus have grants that this sidecar does not know of.
@@ -243,8 +240,16 @@ pub(super) async fn run_round(seed: u64) {
     isolated.set_fault(ProxyFault::DropResponses);
     inject_faults(&proxies, FAULT_INTERVAL * 2, &mut rng).await;
 
-    harness.standby.stop_replication();
-    inject_faults(&proxies, plan.lag, &mut rng).await;
+    // Few of the random leases are long enough to move and then outlast a ttl, but a leader's is.
+    let mut leaders = None;
+    if plan.is_shut_off_late {
+        let leaders = leaders.insert(SteadyWorkload::start(&harness.sidecars));
+        wait_for_grants(leaders, &[LEADER_KEY], 0).await;
+        harness.split(leaders).await;
+    } else {
+        harness.standby.stop_replication();
+        inject_faults(&proxies, plan.lag, &mut rng).await;
+    }
     harness.fail_over().await;
 
     let resumed_at = workload.now();
