@@ -8,7 +8,7 @@
 //! * `<attempt>` is the attempt's [`HoldId`] in hexadecimal.
 //! * `<sequence>` numbers the acquire calls of an attempt, and identifies the one that last wrote
 //!   the queue entry ([`QueueEntry::sequence`](pawl_lock::backend::QueueEntry::sequence)).
-//! * `<token>` is the token of the new hold.
+//! * `<token>` is the [`BackendToken`] of the new hold.
 //! * The mode is `x` for exclusive, `s` for shared, or `-` if nobody is waiting.
 //! * The age is how long the waiter has been waiting.
 //!
@@ -55,7 +55,7 @@ pub(super) fn parse_handover(message: &[u8]) -> Option<BackendEvent> {
 
     let hold = HoldId::from_bits(u128::from_str_radix(fields.next()?, 16).ok()?);
     let sequence = fields.next()?.parse().ok()?;
-    let token = BackendToken::try_new(fields.next()?.parse().ok()?).ok()?;
+    let token = fields.next()?.parse::<BackendToken>().ok()?;
     let remote_waiter = match fields.next()? {
         "-" => {
             // Skip the age, which is meaningless without a waiter.

@@ -14,11 +14,11 @@
 //! * **Every call is one script.** It is sent with `EVALSHA`, and again with `EVAL` if the server
 //!   has not cached it. Expiries are replicated and logged as absolute times, so neither a failover
 //!   nor a restart extends them.
-//! * **Tokens:** the next token is the last one plus 1, and at least the server's clock in
-//!   milliseconds. A head expires 15 minutes after its last use, and the scope's *floors*
-//!   (`pawl:{<scope>|}:f`) then stand in for its token. A head that no floor covers, as in a
-//!   cluster, is kept for [`RedisConfig::keep_tokens`]. After that, or after the server has lost
-//!   its data, only the clock keeps tokens increasing.
+//! * **Tokens:** the next token is the server's current millisecond, or the block after the last
+//!   token (see [`pawl_lock::token`]). A head expires 15 minutes after its last use, and the
+//!   scope's *floors* (`pawl:{<scope>|}:f`) then stand in for its token. A head that no floor
+//!   covers, as in a cluster, is kept for [`RedisConfig::keep_tokens`]. After that, or after the
+//!   server has lost its data, only the clock keeps tokens increasing.
 //! * **Queue:** entries are ordered by the server's clock minus the time that the caller has
 //!   already waited. With [`QueueOrder::Fifo`], a free key is reserved for the oldest entry that
 //!   has been refreshed within its ttl. Shared entries at the front of the queue are served

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use pawl_fixtures::demo::BankProcess;
-use pawl_lock::token::LEASES_PER_HOLD;
+use pawl_lock::token::TOKENS_PER_MILLISECOND;
 use serde::Deserialize;
 use serde_json::{Value, json};
 use tokio::{task::JoinSet, time::sleep};
@@ -29,7 +29,7 @@ struct PaymentLease {
 
 impl PaymentLease {
     fn hold_token(&self) -> u64 {
-        self.fencing_token / u64::from(LEASES_PER_HOLD)
+        self.fencing_token / u64::from(TOKENS_PER_MILLISECOND)
     }
 }
 
@@ -165,7 +165,7 @@ mod tests {
         let lease = |(second, hold_token): (u64, u64)| PaymentLease {
             held_from: second * 1_000_000,
             held_until: second * 1_000_000,
-            fencing_token: hold_token * u64::from(LEASES_PER_HOLD),
+            fencing_token: hold_token * u64::from(TOKENS_PER_MILLISECOND),
         };
 
         for (hold_token, expected_seconds) in [(3, 11), (72_000, 2)] {

@@ -254,6 +254,7 @@ macro_rules! conformance {
             expiry::a_lost_hold_is_never_renewed,
             late_calls::a_late_call_does_not_shorten_a_hold,
             tokens::tokens_increase_across_sidecars_and_expiry,
+            tokens::tokens_keep_to_the_clock_on_a_busy_key,
             reasons::a_hold_in_use_is_held,
             release::release_with_another_id_does_nothing,
             release::no_call_takes_effect_after_an_abandon_has_settled,

@@ -25,6 +25,7 @@
 
 use std::time::Duration;
 
+pub use busy_key::use_key_rapidly;
 pub use events::{is_wakeup, next_stream_event};
 pub use handle::{BackendHandle, assert_busy, assert_extended, expect_response};
 pub use marks::{done_request, forget_request, occurrence};
@@ -34,6 +35,7 @@ pub use requests::{
     release_request, renew_request, ttl,
 };
 
+mod busy_key;
 mod events;
 mod handle;
 mod marks;

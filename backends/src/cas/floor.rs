@@ -129,7 +129,7 @@ impl<S: Store> CasBackend<S> {
             let is_verified = match (&unverified.response, floor) {
                 (AcquireResponse::Granted(granted), Some(floor)) => {
                     let (floor, _version) = floor.refresh(&self.store).await?;
-                    granted.token.get() > floor.token
+                    granted.token.millis() > floor.token
                 }
                 _ => true,
             };

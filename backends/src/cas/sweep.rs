@@ -261,7 +261,7 @@ impl<S: Store> CasBackend<S> {
                     let heartbeats = record.claims.iter().filter_map(|claim| claim.heartbeat);
                     sweep.suspects.push((key.clone(), heartbeats.collect()));
                     Verdict::LongLived
-                } else if is_marked {
+                } else if is_marked || (is_old && record.has_writes_ahead_of(wall_ms)) {
                     Verdict::LongLived
                 } else if is_old {
                     let floor = record.floor();

@@ -108,11 +108,12 @@ impl ScriptClient {
 
     /// Returns the `GRANT` argument for a hold with this token (see `scripts/prelude.lua`). A
     /// Redlock node may have given the hold another number than the majority, so it accepts any.
-    const fn grant_token(&self, token: u64) -> u64 {
-        match self.role {
-            ServerRole::Standalone | ServerRole::ClusterNode => token,
-            ServerRole::RedlockNode => 0,
-        }
+    fn grant_token(&self, token: impl Display) -> impl Display {
+        let role = self.role;
+        std::fmt::from_fn(move |f| match role {
+            ServerRole::Standalone | ServerRole::ClusterNode => token.fmt(f),
+            ServerRole::RedlockNode => f.write_str("0"),
+        })
     }
 
     /// Formats the name of one of a lock's Redis keys.
@@ -231,7 +232,7 @@ impl ScriptClient {
 
         for request in requests {
             let claim = self.format_claim(request.mode, request.ttl, request.hold, &request.owner);
-            let grant = self.grant_token(request.token.get());
+            let grant = self.grant_token(request.token);
             match (request.vacancy, proposed_token) {
                 (Some(vacancy), _) => script.arg(format_args!(
                     "{grant} state{} {claim}",
@@ -268,7 +269,7 @@ impl ScriptClient {
     ) -> Result<ReleaseResponse, BackendError> {
         let mut script = self.invocation(&RELEASE, &[request.key.as_str()]);
         script.arg(request.hold);
-        script.arg(self.grant_token(request.token.get()));
+        script.arg(self.grant_token(request.token));
         if let Some(next) = next {
             self.add_attempt_args(&mut script, next, proposed_token);
         }
@@ -286,7 +287,7 @@ impl ScriptClient {
         let mut script = self.invocation(&RELEASE_WITH_MIN_HOLD, &[request.key.as_str()]);
         script
             .arg(request.hold)
-            .arg(self.grant_token(request.token.get()))
+            .arg(self.grant_token(request.token))
             .arg(millis(request.remaining_min_hold));
 
         let value = connection.invoke(&script).await?;
@@ -325,7 +326,7 @@ impl ScriptClient {
         request: &MarkRequest,
     ) -> Result<MarkResponse, BackendError> {
         let mut script = self.mark_invocation(&CHANGE_MARK, &request.key);
-        let grant = self.grant_token(request.token.hold_token());
+        let grant = self.grant_token(request.token.millis());
         script.arg(request.hold).arg(grant).arg(request.token);
         script.arg(millis(TOMBSTONE_MARGIN));
 

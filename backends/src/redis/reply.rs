@@ -58,7 +58,7 @@ fn parse_millis(field: &str) -> Option<Duration> {
 }
 
 fn parse_token(field: &str) -> Option<BackendToken> {
-    BackendToken::try_new(field.parse().ok()?).ok()
+    field.parse().ok()
 }
 
 fn parse_mode(field: &str) -> Option<LockMode> {

@@ -15,7 +15,8 @@
 //!   same id again, for example to a queue entry that a replica still has. So a renewal, a release
 //!   or a change of a mark takes effect only if its token matches too. Shared holds and the nodes
 //!   of a quorum are exempt: their stored tokens may differ from the caller's, and they get no
-//!   handover.
+//!   handover. Postgres compares only the token's millisecond, because it skips to a later one
+//!   whenever it may have lost a hold.
 //! * **Errors state whether the call may have taken effect** ([`BackendError::outcome`]). If the
 //!   backend cannot tell, the outcome is [`CallOutcome::Unknown`].
 //! * **Calls can be cancelled.** Dropping a future leaves the outcome unknown, but never leaves the
@@ -71,8 +72,9 @@ pub trait Backend: Send + Sync + 'static {
     /// queue entry of the attempt is removed.
     ///
     /// The granted token is larger than all earlier tokens of this key, even across restarts and
-    /// expiry. After a loss of the server's data, that depends on a clock. `docs/known-limits.md`
-    /// lists the cases in which tokens decrease or repeat.
+    /// expiry. After a loss of the server's data, that depends on a clock, which
+    /// [tokens keep to](crate::token). `docs/known-limits.md` lists the cases in which tokens
+    /// decrease or repeat.
     async fn acquire(&self, request: &AcquireRequest) -> Result<AcquireResponse, BackendError>;
 
     /// Extends a hold to `ttl` from now, or returns [`RenewResponse::NotOwner`] if this id no

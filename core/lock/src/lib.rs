@@ -3,8 +3,8 @@
 //! Ownership has two levels, which makes locks fast without making them less safe. A **hold** is a
 //! sidecar's ownership of a key at the backend. A **lease** is an application's ownership of the
 //! key, and exists only within a hold. One hold can serve several leases in a row without a round
-//! trip to the backend. If the backend assigned the token `T` to the hold, its lease number `n`
-//! (counted from 0) gets the fencing token `T * 1024 + n`, so every later lease has a larger token.
+//! trip to the backend. The backend assigns a range of fencing tokens to the hold, and its leases
+//! get them in turn, so every later lease has a larger one (see [`token`]).
 //!
 //! # Invariants
 //! * Every decision is a function of the state, an event and `now`. It returns actions for the

@@ -9,7 +9,8 @@
 //!   share a node, and a node grants only one exclusive hold at a time. A node that lost its data
 //!   would break this, so a restarted node's vote is ignored until the longest hold that it may
 //!   have lost has expired ([`is_eligible`]).
-//! * **Tokens.** Each node assigns increasing numbers, and never the same number to two holds. A
+//! * **Tokens.** Each node assigns increasing numbers, which stand for ranges of
+//!   [fencing tokens](crate::token) that never overlap, and never the same one to two holds. A
 //!   hold's token is a number that a *majority* assigned to it, so two holds cannot have the same
 //!   token. The majority of a later hold shares a node with that of every earlier hold, and that
 //!   node has moved on to larger numbers by then. If the first responses disagree, the caller

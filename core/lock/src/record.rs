@@ -29,7 +29,7 @@ use serde::{Deserialize, Serialize, de::DeserializeOwned};
 use serde_json::{Map, Value};
 
 use crate::{
-    HoldId, Owner, Ttl,
+    BackendToken, HoldId, Owner, Ttl,
     backend::{AcquireRequest, Vacancy},
     lease::LockMode,
 };
@@ -82,8 +82,12 @@ pub struct LockRecord {
     /// When the record was written, in milliseconds since the Unix epoch. Only the sweep reads
     /// this.
     pub written_ms: i64,
-    /// The last token that was granted.
+    /// The millisecond of the last token that was granted.
     pub token: u64,
+    /// The millisecond and the number of the last block that was granted. An older version keeps
+    /// this when it grants a later millisecond, so it counts only if it names `token`.
+    #[serde(default, skip_serializing_if = "codec::is_default")]
+    last_block: Option<(u64, u8)>,
     /// Whether `token` may be below the [floor](FloorRecord), because the record was created by a
     /// write that could not compare the floor. A token from such a record must be verified before
     /// it is used.
@@ -108,9 +112,12 @@ pub struct Claim {
     /// The display name of the owner.
     #[serde(with = "codec::text")]
     pub owner: Owner,
-    /// The hold's token, or 0 for a queue entry.
+    /// The millisecond of the hold's token, or 0 for a queue entry.
     #[serde(default, skip_serializing_if = "codec::is_default")]
     pub token: u64,
+    /// The hold's block of that millisecond, or 0 if it has all of it.
+    #[serde(default, skip_serializing_if = "codec::is_default")]
+    block: u8,
     /// Whether the claim is exclusive or shared.
     #[serde(
         rename = "shared",
@@ -250,6 +257,7 @@ impl Default for LockRecord {
             revision: 0,
             written_ms: 0,
             token: 0,
+            last_block: None,
             is_provisional: false,
             claims: Vec::new(),
             mark: None,
@@ -283,6 +291,31 @@ impl LockRecord {
         self.token.max(self.revision >> REVISION_RANDOM_BITS)
     }
 
+    /// Returns whether only the count of its writes puts the record's [floor](Self::floor) ahead of
+    /// the clock. That happens to a key with over 1,000 writes a second, and deleting the record
+    /// would then push the tokens of all keys ahead.
+    pub fn has_writes_ahead_of(&self, wall_ms: i64) -> bool {
+        let clock = u64::try_from(wall_ms).unwrap_or(0);
+        (1..=clock).contains(&self.token) && self.floor() > clock
+    }
+
+    /// Returns the last token that was granted.
+    fn last_token(&self) -> Option<BackendToken> {
+        let last_block = self.last_block.filter(|(millis, _)| *millis == self.token);
+        BackendToken::with_block(self.token, last_block.map_or(0, |(_, block)| block)).ok()
+    }
+
+    /// Assigns the key's next token to the claim at `index`.
+    fn assign_token(&mut self, index: usize, token: BackendToken) {
+        let (millis, block) = (token.millis(), token.block());
+        self.token = millis;
+        self.last_block = (block > 0).then_some((millis, block));
+
+        let claim = &mut self.claims[index];
+        claim.token = millis;
+        claim.block = block;
+    }
+
     /// Returns the claim of the given attempt, if it has one.
     pub fn claim(&self, id: HoldId) -> Option<&Claim> {
         self.claims.iter().find(|claim| claim.id == id)
@@ -295,6 +328,7 @@ impl Claim {
             id: request.hold,
             owner: request.owner.clone(),
             token: 0,
+            block: 0,
             mode: request.mode,
             since_ms,
             extended_ms: None,
@@ -329,6 +363,11 @@ impl Claim {
             StoredVacancy::Known(vacancy) => *vacancy,
             StoredVacancy::Later(_) => Vacancy::Reserved,
         })
+    }
+
+    /// Returns the hold's token, or `None` for a queue entry.
+    fn backend_token(&self) -> Option<BackendToken> {
+        BackendToken::with_block(self.token, self.block).ok()
     }
 
     /// Returns whether the claim is a hold instead of a queue entry.

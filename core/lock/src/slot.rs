@@ -53,11 +53,11 @@
 //! * **Lock delay.** After a lease has ended without an orderly release, the hold serves no waiter
 //!   for `lock_delay`, counted from the end of the lease's reservation. The slot keeps renewing the
 //!   hold during that time, so that remote waiters have to wait too.
-//! * **Tokens.** The backend assigns a token `T` to each hold. Lease number `n` of that hold,
-//!   counted from 0, gets the fencing token `T * 1024 + n`. After 1024 leases, an exclusive key
-//!   is acquired again, and a shared hold gets a new `T` with a renewal. A shared hold also needs a
-//!   new `T` before it serves a lease that was requested after the current `T` was assigned,
-//!   because other sidecars may have been granted larger tokens since then.
+//! * **Tokens.** The backend assigns a range of [fencing tokens](crate::token) to each hold, and
+//!   the hold's leases get them in turn. When they are used up, an exclusive key is acquired again,
+//!   and a shared hold gets a new range with a renewal. A shared hold also needs a new one before
+//!   it serves a lease that was requested after the current one was assigned, because other
+//!   sidecars may have been granted larger tokens since then.
 //! * **Ttl.** A hold's ttl is at least the longest ttl of its leases. A waiter that requests a
 //!   longer ttl is served only after the hold has been renewed with that ttl. While a hold serves a
 //!   lease, it is renewed every third of its ttl. This includes manually renewed leases, so that

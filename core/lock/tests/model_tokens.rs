@@ -7,7 +7,7 @@
 
 #![allow(clippy::unwrap_used, clippy::panic, reason = "test code")]
 
-use pawl_lock::token::{BackendToken, LEASES_PER_HOLD};
+use pawl_lock::token::{BackendToken, TOKENS_PER_MILLISECOND};
 use stateright::{Checker as _, Model, Property};
 
 /// The maximum number of holds on one path through the model.
@@ -76,7 +76,7 @@ impl Model for TokenModel {
                 actions.push(TokenAction::Release);
                 if state.granted.len() < MAX_GRANTS {
                     actions.push(TokenAction::GrantLease);
-                    if served < LEASES_PER_HOLD - 2 {
+                    if served < TOKENS_PER_MILLISECOND - 2 {
                         actions.push(TokenAction::SkipTokens { remaining: 1 });
                     }
                 }
@@ -104,7 +104,7 @@ impl Model for TokenModel {
             }
             TokenAction::SkipTokens { remaining } => {
                 let (token, _) = state.hold?;
-                state.hold = Some((token, LEASES_PER_HOLD - remaining));
+                state.hold = Some((token, TOKENS_PER_MILLISECOND - remaining));
             }
             TokenAction::Release => state.hold = None,
             TokenAction::LoseData => state.last_backend_token = INITIAL_BACKEND_TOKEN,
@@ -119,7 +119,7 @@ impl Model for TokenModel {
                 state.granted.is_sorted_by(|one, next| one < next)
             }),
             Property::sometimes("a hold serves its last lease", |_, state: &TokenState| {
-                let last = u64::from(LEASES_PER_HOLD) - 1;
+                let last = u64::from(TOKENS_PER_MILLISECOND) - 1;
                 state.granted.iter().any(|token| token % 1024 == last)
             }),
             Property::sometimes(

@@ -100,7 +100,7 @@ async fn acquire(backend: &dyn Backend, request: &AcquireRequest) -> (HoldGrant,
             let deadline = Deadline::after(start, request.ttl);
             report(&format!(
                 "granted {} {}",
-                granted.token,
+                granted.token.millis(),
                 deadline.instant().as_nanos()
             ));
             return (granted, deadline);

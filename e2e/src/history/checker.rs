@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pawl_lock::token::LEASES_PER_HOLD;
+use pawl_lock::token::{TOKENS_PER_BLOCK, TOKENS_PER_MILLISECOND};
 
 use super::{FaultCost, HistoryEntry, HistoryEvent, ReportedExpiry};
 
@@ -202,8 +202,12 @@ fn is_from_lost_hold(
     intervals: &[&LeaseInterval<'_>],
     lease: &LeaseInterval<'_>,
 ) -> bool {
-    let hold_of = |lease: &LeaseInterval<'_>| lease.token / u64::from(LEASES_PER_HOLD);
-    let same_hold = intervals.iter().filter(|it| hold_of(it) == hold_of(lease));
+    // Only a hold that has a whole millisecond uses the tokens below its first block.
+    let [millisecond, block] = [TOKENS_PER_MILLISECOND, TOKENS_PER_BLOCK].map(u64::from);
+    let start = lease.token - lease.token % millisecond;
+    let is_whole = (intervals.iter()).any(|it| (start..start + block).contains(&it.token));
+    let size = if is_whole { millisecond } else { block };
+    let same_hold = (intervals.iter()).filter(|it| it.token / size == lease.token / size);
 
     history.iter().any(|entry| match &entry.event {
         HistoryEvent::Fault { name, began, .. } if DATA_LOSS_FAULTS.contains(&name.as_str()) => {

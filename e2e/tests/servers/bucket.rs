@@ -299,7 +299,7 @@ async fn unused_objects_are_deleted_only_if_the_server_supports_conditional_dele
         .unwrap();
     let floor = FloorRecord::parse(floor.as_bytes()).unwrap();
     let (_, seaweed_token) = &sidecars[1];
-    assert!(floor.token >= seaweed_token.get(), "{floor:?}");
+    assert!(floor.token >= seaweed_token.millis(), "{floor:?}");
 
     for (a, token) in sidecars {
         assert!(a.expect_granted(&acquire_request("free")).await.token > token);

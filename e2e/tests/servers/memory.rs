@@ -32,7 +32,42 @@ impl TestServer for MemoryFixture {
 }
 
 mod essential {
+    use pawl_backends::{RecordName, Store as _};
+    use pawl_e2e::harness::{BackendHandle, acquire_request, key, wait_for};
+    use pawl_lock::{Namespace, PolicyName};
+
     use super::*;
+
+    /// After a restart of the sidecar, only the clock keeps its tokens increasing.
+    #[tokio::test]
+    async fn many_short_locks_leave_no_records_and_push_no_token_ahead_of_the_clock() {
+        let names = (Namespace::try_new("a"), PolicyName::try_new("b"));
+        let scope = Scope::for_policy(&names.0.unwrap(), &names.1.unwrap());
+        let store = MemoryStore::new(Clock::system());
+        let records = store.scoped(&scope);
+        let sidecar = BackendHandle::new(Arc::new(store.connect(&scope)));
+        let cycle = async |name: &str| {
+            let hold = acquire_request(name);
+            let token = sidecar.expect_granted(&hold).await.token;
+            sidecar.expect_released(&hold, token).await;
+            token
+        };
+
+        for number in 0..1_000 {
+            let token = cycle(&format!("order/{number}")).await;
+            // The two clocks are rounded separately.
+            let lead = token.millis().cast_signed() - records.wall_clock_ms();
+            assert!(lead <= 1, "{lead} ms");
+        }
+
+        let last_order = RecordName::Lock(key("order/999"));
+        wait_for("a later write to delete the record")
+            .until(async || {
+                cycle("later").await;
+                records.read(&last_order).await.unwrap().is_none()
+            })
+            .await;
+    }
 
     pawl_e2e::conformance!(start,
         except "its server cannot be restarted": [

@@ -45,3 +45,4 @@ mod snapshots;
 mod split_pool;
 mod standby_waits;
 mod tls;
+mod tokens;

@@ -27,4 +27,5 @@ mod sidecars;
 mod silent_connections;
 mod socket;
 mod state;
+mod tokens;
 mod wait_replicas;

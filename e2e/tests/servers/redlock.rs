@@ -5,7 +5,8 @@ use std::{sync::Arc, time::Duration};
 use pawl_backends::redlock::{RedlockBackend, RedlockConfig};
 use pawl_e2e::{
     harness::{
-        AcquireRequestExt as _, BackendHandle, LONG_TTL, TIMEOUT, assert_extended, wait_for,
+        AcquireRequestExt as _, BackendHandle, LONG_TTL, TIMEOUT, assert_extended, use_key_rapidly,
+        wait_for,
     },
     server::{
         free_port,
@@ -190,21 +191,37 @@ async fn differing_tokens_are_raised_to_a_common_one() {
     let urls = nodes.urls();
     let a = open_backend_at(urls.clone(), SHORT_MAX_TTL).await;
 
-    let mut last = 0;
+    let mut last = None;
     for round in 0..6 {
         // A different node is down each time, so that majorities overlap in only one node.
         nodes[round % 3].pause();
         let hold = attempt(LONG_TTL);
         let granted = a.expect_granted(&hold).await;
-        assert!(granted.token.get() > last, "{} after {last}", granted.token);
-        let previous = granted.previous.map_or(0, BackendToken::get);
-        assert!(previous >= last, "{previous} is reported after {last}");
-        last = granted.token.get();
+        let (token, previous) = (Some(granted.token), granted.previous);
+        assert!(token > last, "{token:?} after {last:?}");
+        assert!(previous >= last, "{previous:?} is reported after {last:?}");
+        last = token;
         a.release(&hold, granted.token).await;
         nodes[round % 3].resume();
     }
 
-    assert!(last > ahead);
+    assert!(last > BackendToken::try_new(ahead).ok());
+}
+
+/// The nodes start with different tokens, which are ahead of the clock like those of a busy key.
+#[tokio::test]
+async fn thirty_grants_use_the_tokens_of_one_millisecond() {
+    let nodes = RedisNodes::start(3);
+    for node in 0..3 {
+        set_token(&nodes[node], 4_000_000_000_000 + node as u64);
+    }
+    let a = open_backend_at(nodes.urls(), SHORT_MAX_TTL).await;
+    // The first token comes from any two nodes, so the third could raise the later ones.
+    use_key_rapidly(&a, || attempt(LONG_TTL)).await;
+
+    let advance = use_key_rapidly(&a, || attempt(LONG_TTL)).await;
+
+    assert!(advance <= Duration::from_millis(3), "{advance:?}");
 }
 
 /// A cold cycle has two calls, and each of them runs one script on each node.

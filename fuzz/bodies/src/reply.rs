@@ -98,7 +98,7 @@ fn check_single_reply(value: &Value) {
     match reply::decode(value, reply::parse_acquire) {
         Ok(AcquireResponse::Granted(granted)) => {
             assert!(starts_with("granted "));
-            assert!((1..=BackendToken::MAX.get()).contains(&granted.token.get()));
+            assert!((1..=BackendToken::MAX.millis()).contains(&granted.token.millis()));
         }
         Ok(AcquireResponse::Busy(busy)) => {
             assert!(starts_with("busy"));
@@ -132,7 +132,7 @@ fn check_single_reply(value: &Value) {
         is_settled
     );
     if let Ok(Some(raised)) = reply::decode(value, reply::parse_raise) {
-        assert!(raised.get() > 0);
+        assert!(raised.millis() > 0);
     }
     let _ = reply::decode(value, reply::parse_probe);
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pawl_lock::{
-    FencingToken, Key, Owner, PolicyName,
+    BackendToken, FencingToken, Key, Owner, PolicyName,
     backend::{BusyReason, Holder},
     lease::LockMode,
 };
@@ -46,13 +46,10 @@ pub struct HolderInfo {
 
 impl From<Holder> for HolderInfo {
     fn from(holder: Holder) -> Self {
-        let first_lease = 0;
         Self {
             owner: holder.owner,
             mode: holder.mode,
-            token: holder
-                .token
-                .and_then(|token| token.fencing_token(first_lease)),
+            token: holder.token.map(BackendToken::first),
             held_for: holder.held_for,
             expires_in: holder.expires_in,
         }

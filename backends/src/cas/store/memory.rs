@@ -5,11 +5,12 @@
 //! * **Tokens** are at least the current time in milliseconds since 1970: the wall clock when the
 //!   backend was created, plus the boot time that has elapsed since. So they keep increasing across
 //!   restarts, unless the wall clock was set back in between.
-//! * **Bounds:** the record of a free key without a mark is deleted immediately, and the policy
-//!   limits the number of keys in use. A mark lasts for its `keep`, and their number has no limit.
+//! * **Bounds:** the record of a free key without a mark is deleted by the first write after the
+//!   clock has passed its token, and the policy limits the number of keys in use. A mark lasts for
+//!   its `keep`, and their number has no limit.
 
 use std::{
-    collections::{BTreeMap, HashMap},
+    collections::{BTreeMap, BTreeSet, HashMap},
     fmt,
     sync::Arc,
     time::Duration,
@@ -62,10 +63,14 @@ struct ScopeState {
     last_version: u64,
     /// The highest token of all deleted records.
     floor: u64,
+    /// The last token and the name of each record that was written as unused.
+    unused: BTreeSet<(u64, RecordName)>,
 }
 
 struct MemoryRecord {
     value: Vec<u8>,
+    /// The key's last token, if it is free and has no mark.
+    unused_token: Option<u64>,
     version: u64,
     written_at: Instant,
 }
@@ -112,6 +117,22 @@ impl ScopeState {
             age: now.saturating_since(record.written_at),
         })
     }
+
+    /// Deletes the unused records whose tokens the clock has passed. Deleting one sooner would
+    /// raise the floor, and with it the tokens of all keys, ahead of the clock.
+    fn delete_unused(&mut self, wall_ms: i64) {
+        let is_passed = |(token, _): &(u64, _)| token.cast_signed() < wall_ms;
+
+        while self.unused.first().is_some_and(is_passed)
+            && let Some((token, name)) = self.unused.pop_first()
+        {
+            let record = self.records.get(&name);
+            if record.is_some_and(|record| record.unused_token == Some(token)) {
+                self.records.remove(&name);
+                self.floor = self.floor.max(token);
+            }
+        }
+    }
 }
 
 impl Store for ScopedMemoryStore {
@@ -144,19 +165,20 @@ impl Store for ScopedMemoryStore {
         state.last_version += 1;
         let version = state.last_version;
 
-        // Delete the record of a free, unmarked key right away instead of storing it.
+        let wall_ms = self.wall_clock_ms();
         let free = write.lock.filter(|lock| lock.claims.is_empty());
-        if let Some(unused) = free.filter(|lock| !lock.has_mark(self.wall_clock_ms())) {
-            state.floor = state.floor.max(unused.token);
-            state.records.remove(write.name);
-        } else {
-            let record = MemoryRecord {
-                value: write.value,
-                version,
-                written_at: now,
-            };
-            state.records.insert(write.name.clone(), record);
+        let unused = free.filter(|lock| !lock.has_mark(wall_ms));
+        let record = MemoryRecord {
+            value: write.value,
+            unused_token: unused.map(|lock| lock.token),
+            version,
+            written_at: now,
+        };
+        if let Some(token) = record.unused_token {
+            state.unused.insert((token, write.name.clone()));
         }
+        state.records.insert(write.name.clone(), record);
+        state.delete_unused(wall_ms);
         drop(state);
 
         // Skip the notification if there is only one receiver, which is this backend itself.

@@ -233,6 +233,71 @@ async fn delete_record_behind_caches() -> (BackendToken, [Arc<CasBackend<Simulat
     (token, [a, b])
 }
 
+/// Writes a record for the key `a`, as an earlier use has left it.
+async fn write_record(backend: &CasBackend<SimulatedStore>, fields: serde_json::Value) {
+    let mut record = serde_json::json!({
+        "format": 1, "key": "a", "revision": 1 << 20, "writtenMs": 0, "claims": [],
+    });
+    for (name, value) in fields.as_object().unwrap() {
+        record[name] = value.clone();
+    }
+
+    let name = RecordName::Lock(polling_request().key);
+    let floor = backend.store.floor().await.unwrap();
+    let write = crate::ConditionalWrite::new(&name, record.to_string().into(), None, floor);
+    backend.store.write(write).await.unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_key_with_many_writes_stays_until_its_floor_is_not_ahead_of_the_clock() {
+    let a = new_backend(&World::new(KUBERNETES, Flaw::None));
+    let now_ms = a.store.wall_clock_ms();
+    let revision = (now_ms + DAY_MS) << 20;
+    write_record(
+        &a,
+        serde_json::json!({"token": now_ms - 1, "revision": revision}),
+    )
+    .await;
+    let key = polling_request().key;
+
+    let _sweeping = run_in_background(&a, Arc::default());
+    sleep(millis(200)).await;
+    assert!(a.read_record(&key).await.is_some());
+
+    a.store.process.set_wall_clock_skew(2 * DAY_MS);
+    sleep(Duration::from_mins(10)).await;
+    assert_eq!(a.read_record(&key).await, None);
+}
+
+/// An older version keeps the last block when it grants a whole millisecond.
+#[tokio::test(start_paused = true)]
+async fn a_hold_gets_the_block_after_the_last_one_unless_that_is_stale() {
+    const AHEAD: u64 = 4_000_000_000_000;
+    for (stored, (millis, block)) in [(AHEAD, (AHEAD, 5)), (AHEAD + 1, (AHEAD + 2, 1))] {
+        let a = new_backend(&World::new(StorePlan::PLAIN, Flaw::None));
+        write_record(
+            &a,
+            serde_json::json!({"token": stored, "lastBlock": [AHEAD, 4]}),
+        )
+        .await;
+
+        let hold = polling_request();
+        let token = granted_token(a.acquire(&hold).await.unwrap());
+        assert_eq!((token.millis(), token.block()), (millis, block));
+        assert_eq!(granted_token(a.acquire(&hold).await.unwrap()), token);
+
+        let other_grant = ReleaseRequest {
+            key: hold.key,
+            hold: hold.hold,
+            mode: hold.mode,
+            token: BackendToken::with_block(millis, block - 1).unwrap(),
+            next: None,
+            remaining_min_hold: Duration::ZERO,
+        };
+        assert!(!a.release(&other_grant).await.unwrap().was_owner);
+    }
+}
+
 /// Returns as soon as the record of a key exists, which is before its creator has the response.
 async fn wait_for_creation(world: &World, key: &Key) {
     let name = RecordName::Lock(key.clone());

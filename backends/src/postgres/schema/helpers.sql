@@ -85,31 +85,39 @@ LANGUAGE sql IMMUTABLE AS $$
 $$;
 
 -- Encodes a holder for a response. Returns null if there is no owner.
+--
+-- p_token is the hold's first fencing token. A sidecar that takes no blocks gets its millisecond.
 CREATE OR REPLACE FUNCTION "pawl".holder(
   p_owner text, p_shared boolean, p_token bigint, p_held_for interval, p_left interval, p_idle boolean, p_reason text
 ) RETURNS json LANGUAGE sql STABLE AS $$
   SELECT CASE WHEN p_owner IS NOT NULL THEN json_build_array(
-    p_owner, p_shared, p_token, "pawl".milliseconds(p_held_for), "pawl".milliseconds(p_left), p_idle, p_reason) END
+    p_owner, p_shared, CASE WHEN current_setting('pawl.takes_blocks', true) = 'on' THEN p_token ELSE p_token / 1024 END,
+    "pawl".milliseconds(p_held_for), "pawl".milliseconds(p_left), p_idle, p_reason) END
 $$;
 
 -- Lists all current holds, for administrators. fencing_token is that of a hold's first lease, as
 -- applications and logs see it. The hold's later leases count up from there.
 DO $$
 BEGIN
-  -- An existing view is not replaced, because that would lock it.
-  IF to_regclass('"pawl".holds') IS NOT NULL THEN
+  -- Replacing the view locks it, so only one that does not know blocks is replaced.
+  IF pg_get_viewdef(to_regclass('"pawl".holds')) LIKE '%''block''%' THEN
     RETURN;
   END IF;
 
-  CREATE VIEW "pawl".holds AS
+  CREATE OR REPLACE VIEW "pawl".holds AS
   SELECT h.* FROM (
-    SELECT l.scope, l.key, false AS is_shared, l.owner, l.token * 1024 AS fencing_token, l.since,
+    SELECT l.scope, l.key, false AS is_shared, l.owner,
+           greatest(l.token * 1024, (l.additions ->> 'block')::bigint) AS fencing_token, l.since,
            "pawl".ends_at(l.expires_at, l.heartbeat) AS expires_at, l.may_idle, l.id, "pawl".hold_reason(l.hold, l.vacancy) AS reason
     FROM "pawl".locks l WHERE l.hold IS NOT NULL
     UNION ALL
-    SELECT l.scope, l.key, true, s.owner, s.token * 1024, s.since, s.expires_at, false, l.id, "pawl".hold_reason(s.hold, s.vacancy)
+    SELECT l.scope, l.key, true, s.owner, greatest(s.token * 1024, (s.additions ->> 'block')::bigint), s.since,
+           s.expires_at, false, l.id, "pawl".hold_reason(s.hold, s.vacancy)
     FROM "pawl".sharers s JOIN "pawl".locks l ON l.id = s.lock_id
   ) h WHERE h.expires_at > clock_timestamp();
+EXCEPTION WHEN lock_not_available THEN
+  -- A dump or an open transaction uses the old view, which must not keep the upgrade out.
+  RAISE WARNING 'the view "pawl".holds is in use and was not replaced: run this SQL again later';
 END
 $$;
 

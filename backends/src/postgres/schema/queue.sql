@@ -158,7 +158,8 @@ BEGIN
   ELSIF r.ends_at > v_now THEN
     v_until := r.ends_at;
     v_reason := "pawl".hold_reason(r.hold, r.vacancy);
-    v_holder := "pawl".holder(r.owner, false, r.token, v_now - r.since, r.ends_at - v_now, r.may_idle, v_reason);
+    v_holder := "pawl".holder(r.owner, false, greatest(r.token * 1024, (r.additions ->> 'block')::bigint), v_now - r.since,
+                              r.ends_at - v_now, r.may_idle, v_reason);
     IF r.since < v_now - v_keep THEN
       v_min_left := least(v_min_left, greatest(v_keep / 6, v_keep - c_idle_refresh));
     END IF;

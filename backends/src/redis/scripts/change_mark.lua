@@ -17,7 +17,11 @@ local mark = load_mark()
 -- clock could block the mark for its whole life.
 local is_overtaken =
   mark and mark.token + 0 > lease_token + 0 and math.abs(now - mark.since) < max_delay + 0
-local is_holder = exclusive and exclusive.id == hold_id and is_grant(exclusive, grant_token)
+
+-- GRANT is the lease's millisecond. The hold has either all of it, or the lease's block.
+local lease_block = string.format('%s.%02d', grant_token, math.floor(lease_token % 1024 / 32))
+local is_holder = exclusive and exclusive.id == hold_id
+  and (is_grant(exclusive, grant_token) or is_grant(exclusive, lease_block))
 if is_overtaken or not is_holder then
   -- An earlier copy of the request may have been applied while the hold was valid.
   return mark and mark.token == lease_token and 'applied' or 'ended'

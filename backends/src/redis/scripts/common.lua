@@ -17,6 +17,8 @@ local MAX_LOCK_DELAY = 600000
 local MIN_HOLD_ID = '0'
 -- How far a token may raise a floor above the clock.
 local MAX_FLOOR_LEAD = 100
+-- The number of a millisecond's last block.
+local LAST_BLOCK = 31
 
 -- The fields of the head, set by load_head(). `expired` is the hold that expired last.
 local head_additions, token, has_entries, exclusive, expired
@@ -28,6 +30,21 @@ end
 
 -- Fail before any write if the floors have another type.
 if FLOORS then call('ZCARD', FLOORS) end
+
+-- Returns the token that is stored as a millisecond and additions, and the other additions.
+local function join_block(millis, additions)
+  if additions == '' then return millis, '' end
+
+  local block, block_millis = match(additions, ';block=((%d+)%.%d%d)')
+  return block_millis == millis and block or millis, (string.gsub(additions, ';block=[^;]*', ''))
+end
+
+-- Returns the millisecond of a token, and the addition for its block. Other text stays as it is.
+local function split_block(text)
+  local millis = match(text, '^(%d+)%.')
+  if millis then return millis, ';block=' .. text end
+  return text, ''
+end
 
 -- Parses a CLAIM into a new entry. The caller sets `kind`, `expiry` and `since` before storing it.
 local function parse_claim(claim)
@@ -45,6 +62,7 @@ local function parse_entry(text, kind, member)
   local expiry, additions, since, extra, state, mode, ttl, id, channel, owner =
     match(text or '', ENTRY_PATTERN)
   if not expiry then raise_format_error() end
+  extra, additions = join_block(extra, additions)
 
   return {
     text = text, kind = kind, member = member, expiry = expiry + 0, since = since, extra = extra,
@@ -59,6 +77,7 @@ local function load_head(head)
   head_additions, token, more, entry =
     match(head or 'pawl1 0 -', '^pawl1%f[; ](%S*) (%d+) ([+-]) ?(.*)')
   if not token then raise_format_error() end
+  token, head_additions = join_block(token, head_additions)
 
   is_changed = false
   has_entries = more == '+'
@@ -76,16 +95,16 @@ local function read_floor()
   return FLOORS and tonumber(call('ZSCORE', FLOORS, floor_member(HEAD))) or 0
 end
 
--- Raises the head's floor to its token, and returns whether it could.
+-- Raises the head's floor to the millisecond of its token, and returns whether it could.
 --
--- The tokens of a key with more than 1,000 grants a second run ahead of the clock. They must not
--- take other keys with them, which would then lose the clock's protection against a loss of data. A
--- floor that is already ahead shows that the clock was set back instead.
-local function raise_floor()
+-- A key whose tokens are ahead of the clock must not take other keys with it, which would then lose
+-- the clock's protection against a loss of data. A floor that is already ahead shows that the clock
+-- was set back instead.
+local function raise_floor(millis)
   local limit = now + MAX_FLOOR_LEAD
-  if not FLOORS or (token + 0 > limit and read_floor() <= limit) then return false end
+  if not FLOORS or (millis + 0 > limit and read_floor() <= limit) then return false end
 
-  call('ZADD', FLOORS, 'GT', token, floor_member(HEAD))
+  call('ZADD', FLOORS, 'GT', millis, floor_member(HEAD))
   return true
 end
 
@@ -100,14 +119,15 @@ local function save_head()
 
   -- No script runs when the head expires, so the floor must cover its token now. Otherwise the head
   -- is kept until the clock is far past its token (invariant: Increasing tokens).
-  local lifetime = keep_tokens + math.max(token - now, 0)
-  if raise_floor() then
+  local millis, block = split_block(token)
+  local lifetime = keep_tokens + math.max(millis - now, 0)
+  if raise_floor(millis) then
     local entries_end = has_entries and call('PEXPIRETIME', ENTRIES) or now
     lifetime = math.max(exclusive and exclusive.expiry or now, entries_end) - now + KEEP_UNUSED
   end
 
   local entry = exclusive or expired
-  local head = FORMAT .. head_additions .. ' ' .. token .. (has_entries and ' +' or ' -')
+  local head = FORMAT .. head_additions .. block .. ' ' .. millis .. (has_entries and ' +' or ' -')
     .. (entry and ' ' .. entry.text or '')
   call('SET', HEAD, head, 'PX', lifetime .. '')
   is_changed = false
@@ -124,8 +144,9 @@ local function write_entry(entry)
   remove_entry(entry)
 
   local expiry = entry.expiry .. ''
+  local extra, block = split_block(entry.extra)
   entry.text = table.concat({
-    expiry .. entry.additions, entry.since, entry.extra, entry.state, entry.mode, entry.ttl,
+    expiry .. entry.additions .. block, entry.since, extra, entry.state, entry.mode, entry.ttl,
     entry.id, entry.channel, entry.owner,
   }, ' ')
   if entry.kind == HOLD and entry.mode == MODE_EXCLUSIVE then
@@ -201,22 +222,32 @@ local function conflicts(one, other)
   return one.mode == MODE_EXCLUSIVE or other.mode == MODE_EXCLUSIVE
 end
 
--- Returns the caller's proposal, clamped to CLOCK_TOLERANCE around the server's clock, or the clock
--- itself if there is no proposal. The result is always larger than the last token, or than the
--- floor if the head has none.
-local function next_token(proposed)
-  return math.max(
-    (token == NO_TOKEN and read_floor() or token) + 1,
-    math.min(math.max(proposed or now, now - CLOCK_TOLERANCE), now + CLOCK_TOLERANCE)
-  )
+-- Returns a token above the last one, or above the floor if the head has none. That is the current
+-- millisecond if the clock has passed the last token, and otherwise the next block.
+--
+-- `proposed` replaces the clock, within CLOCK_TOLERANCE of it. With `needs_whole`, the result is
+-- never a block.
+local function next_token(proposed, needs_whole)
+  local clock_ms = math.min(math.max(proposed or now, now - CLOCK_TOLERANCE), now + CLOCK_TOLERANCE)
+  local millis, block = match(token, '^(%d+)%.?(%d*)')
+  local last = token == NO_TOKEN and read_floor() or millis + 0
+
+  if last < clock_ms then return clock_ms == now and now_text or clock_ms .. '' end
+  if token == NO_TOKEN or needs_whole then return last + 1 .. '' end
+  if block == '' or block + 0 >= LAST_BLOCK then return last + 1 .. '.01' end
+  return string.format('%s.%02d', millis, block + 1)
+end
+
+local function is_in_range(new_token)
+  return math.floor(new_token + 0) <= MAX_TOKEN
 end
 
 local function assign_token(hold, new_token)
-  if new_token > MAX_TOKEN then
+  if not is_in_range(new_token) then
     error(redis.error_reply('PAWLCLOCK the clock of the server, or the last token of the key, is beyond the range of tokens'))
   end
 
-  token = new_token == now and now_text or new_token .. ''
+  token = new_token
   hold.extra = hold.mode == MODE_SHARED and token or NO_EXTRA
 end
 

@@ -6,25 +6,30 @@
 --
 -- Stored formats:
 --
--- HEAD     A string, "pawl1 TOKEN MORE [ENTRY]". TOKEN is the last token. MORE is "+" if ENTRIES
---          may exist, and "-" otherwise. ENTRY is the exclusive hold, or else the hold that expired
---          last. The next grant replaces it.
+-- HEAD     A string, "pawl1 TOKEN MORE [ENTRY]". TOKEN is the millisecond of the last token. MORE
+--          is "+" if ENTRIES may exist, and "-" otherwise. ENTRY is the exclusive hold, or else the
+--          hold that expired last. The next grant replaces it.
 -- ENTRIES  A sorted set of shared holds, queue entries and tombstones. All scores are 0, so the
 --          members are sorted by their bytes. Each entry is stored as two members:
 --          "<kind><time><id> ENTRY" to iterate over one kind in order, and the same string prefixed
 --          with "<id> " to look the entry up by id.
 -- FLOORS   A sorted set that never expires. Each of its up to 256 members stands for the heads
---          whose names hash to it, and its score is their highest token. A new head starts above
+--          whose names hash to it, and its score is their highest TOKEN. A new head starts above
 --          that score. With a single floor, more than 1,000 new keys a second would push all tokens
 --          ahead of the clock, and they would decrease after a loss of data.
--- ENTRY    "EXPIRY SINCE EXTRA CLAIM". EXTRA is the token for a shared or a repaired hold,
---          "SEQUENCE,DELAY" for a queue entry that can receive a handover, and "-" otherwise.
+-- ENTRY    "EXPIRY SINCE EXTRA CLAIM". EXTRA is the token's millisecond for a shared or a repaired
+--          hold, "SEQUENCE,DELAY,b" for a queue entry that can receive a handover, and "-"
+--          otherwise. Without ",b", the entry's sidecar needs a whole millisecond.
 -- CLAIM    "STATE MODE TTL ID CHANNEL OWNER", as sent by the sidecar. MODE is "x" (exclusive) or
 --          "s" (shared).
 -- GRANT    Not stored: the token by which a call names the grant of its hold, or 0 for any grant.
 -- STATE    0 for a hold that is in use, and 1 if its sidecar may keep it without a lease. A hold
 --          that only keeps the key closed has 2 during a lock delay, 3 until its former owner's
 --          expiry, and 4 for the rest of its minHold.
+--
+-- A token is a millisecond, or a block of one, as in "1767225600000.07" (see pawl_lock::token). As
+-- numbers, both have the right order. A HEAD or an ENTRY stores a block as ";block=" and that text,
+-- in an addition that counts only if it names the stored millisecond.
 --
 -- A later version may append ADDITIONS, ";NAME=VALUE" without whitespace, to the first field of a
 -- HEAD, an ENTRY or a mark. They stay until the mark is forgotten or the entry's own sidecar

@@ -12,8 +12,8 @@ local function publish(entry, hint)
 end
 
 -- Turns an attempt or a queue entry into a hold.
-local function grant(entry, proposed)
-  assign_token(entry, next_token(proposed))
+local function grant(entry, new_token)
+  assign_token(entry, new_token)
   entry.kind = HOLD
   entry.since = now_text
   entry.expiry = now + entry.ttl
@@ -27,16 +27,13 @@ end
 -- The grant is valid whether or not the hint arrives, so an empty message is published first to
 -- check that there is a receiver.
 local function hand_over(waiter)
-  local sequence, lock_delay = match(waiter.extra, '(%d+),(%d+)')
-  if not sequence
-    or (expired and expired.expiry + lock_delay > now)
-    or next_token() > MAX_TOKEN
-    or not publish(waiter)
-  then
-    return false
-  end
+  local sequence, lock_delay, takes_blocks = match(waiter.extra, '(%d+),(%d+),?(b?)')
+  if not sequence or (expired and expired.expiry + lock_delay > now) then return false end
 
-  grant(waiter)
+  local new_token = next_token(nil, takes_blocks == '')
+  if not is_in_range(new_token) or not publish(waiter) then return false end
+
+  grant(waiter, new_token)
   save_head()
 
   local behind = format_blocked_waiter(waiter)
@@ -137,7 +134,7 @@ local function acquire(claim, options, proposed)
 
   local retry_at, cause, holder = blocked_until(attempt, order, age, lock_delay)
   if not retry_at then
-    grant(attempt, proposed)
+    grant(attempt, next_token(proposed))
     wake_waiters(attempt.id)
     return 'granted ' .. token .. ' ' .. previous .. format_blocked_waiter(attempt), attempt.id
   end
@@ -147,7 +144,7 @@ local function acquire(claim, options, proposed)
     -- Allow a handover, with two exceptions: a single Redlock node cannot grant the key, and a
     -- shared hold needs a token that is newer than the requests of its leases.
     if sequence ~= '' and attempt.mode == MODE_EXCLUSIVE and not proposed then
-      attempt.extra = sequence .. ',' .. lock_delay
+      attempt.extra = sequence .. ',' .. lock_delay .. ',b'
     end
     write_entry(attempt)
   end

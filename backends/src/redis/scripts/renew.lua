@@ -13,7 +13,7 @@ local requests = { unpack(ARGV, 2) }
 
 local function renew(request)
   local grant_token, change, ttl, id, owner =
-    match(request, '^(%d+) (%w-) ?[xs] (%d+) (%x+) %x+ (.*)')
+    match(request, '^([%d.]+) (%w-) ?[xs] (%d+) (%x+) %x+ (.*)')
   load_head(call('GET', HEAD))
 
   local hold, reply = find_hold(id), 'ended'

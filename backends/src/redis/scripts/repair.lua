@@ -20,7 +20,11 @@ local other = exclusive or find_first(HOLD)
 
 if (not existing or existing.kind == QUEUED) and not (other and conflicts(other, copy)) then
   if existing then remove_entry(existing) end
-  if token + 0 < hold_token + 0 then token = hold_token end
+  -- The node's later tokens must be above all of the hold's. A whole millisecond ends after its
+  -- blocks.
+  local is_covered = split_block(hold_token) == token
+    or (token + 0 > hold_token + 0 and split_block(token) ~= hold_token)
+  if not is_covered then token = hold_token end
   write_entry(copy)
   has_hold = true
 end

@@ -162,14 +162,14 @@ proptest! {
                 let numbers: Vec<BackendToken> =
                     assigned[index].iter().flatten().map(|number| token(*number)).collect();
                 if let Some(agreed) = quorum.agreed_token(&numbers) {
-                    prop_assert!(!before.contains(&agreed.get()), "{agreed} twice");
-                    decided.push(agreed.get());
+                    prop_assert!(!before.contains(&agreed.millis()), "{agreed} twice");
+                    decided.push(agreed.millis());
                     break;
                 }
                 let Some(largest) = numbers.iter().max() else { break };
                 for node in 0..5 {
                     if let (Some(number), true) = (assigned[index][node], is_delivered[step * 5 + node]) {
-                        let raised = raise(last[node], number, largest.get());
+                        let raised = raise(last[node], number, largest.millis());
                         last[node] = last[node].max(raised);
                         assigned[index][node] = Some(raised);
                     }

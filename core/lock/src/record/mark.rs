@@ -69,7 +69,7 @@ impl RecordUpdate<'_> {
     /// Applies [`crate::Backend::change_mark`] to the record.
     pub fn change_mark(&mut self, request: &MarkRequest) -> MarkResponse {
         let token = request.token.get();
-        let hold = self.find_grant(request.hold, request.token.hold_token());
+        let hold = self.find_grant(request.hold, request.token);
         if hold.is_none_or(|index| self.record.claims[index].mode != LockMode::Exclusive) {
             // An earlier copy of the request may have been applied while the hold was valid.
             return match &self.record.mark {
@@ -126,12 +126,12 @@ mod tests {
         let day_ms = 86_400_000;
         let claim = json!({
             "id": "f".repeat(32), "owner": longest(Owner::MAX_LEN), "token": wall_ms,
-            "shared": true, "sinceMs": wall_ms, "ttlMs": day_ms, "keepMs": day_ms,
+            "block": 31, "shared": true, "sinceMs": wall_ms, "ttlMs": day_ms, "keepMs": day_ms,
             "busyKeepMs": day_ms, "revision": u64::MAX, "mayIdle": true, "heartbeat": u64::MAX,
         });
         let record = json!({
             "format": 1, "key": longest(Key::MAX_LEN), "revision": u64::MAX, "writtenMs": wall_ms,
-            "token": wall_ms, "claims": vec![claim; MAX_CLAIMS],
+            "token": wall_ms, "lastBlock": [wall_ms, 31], "claims": vec![claim; MAX_CLAIMS],
             "mark": {
                 "occurrence": longest(Occurrence::MAX_LEN), "owner": longest(Owner::MAX_LEN),
                 "token": FencingToken::MAX.get(), "sinceMs": wall_ms,

@@ -10,7 +10,7 @@ use super::{
     heartbeat::HeartbeatTable,
 };
 use crate::{
-    BackendToken, HoldId, Instant,
+    BackendToken, FencingToken, HoldId, Instant,
     backend::{
         AcquireRequest, AcquireResponse, BusyInfo, BusyReason, HoldGrant, Holder, KeyInspection,
         RemoteWaiter, RenewRequest, RenewResponse,
@@ -67,7 +67,7 @@ impl UpdateContext<'_> {
     /// clock cannot exhaust the tokens.
     fn clock_token(self) -> u64 {
         let clock = u64::try_from(self.wall_ms).unwrap_or(0);
-        clock.min(BackendToken::MAX.get() / 2)
+        clock.min(BackendToken::MAX.millis() / 2)
     }
 }
 
@@ -113,8 +113,7 @@ impl<'a> RecordUpdate<'a> {
         if let Some(index) = self.find_hold(request.hold) {
             // A deleted record of the key may have granted this token, or a larger one.
             if self.record.is_provisional && self.record.claims[index].token <= self.context.floor {
-                self.record.token = self.next_token()?;
-                self.record.claims[index].token = self.record.token;
+                self.record.assign_token(index, self.next_token()?);
             }
 
             let claim = &mut self.record.claims[index];
@@ -149,14 +148,14 @@ impl<'a> RecordUpdate<'a> {
         self.remove_claims(|claim| context.expired_at(claim).is_some());
         self.end_refreshes_by_others();
 
-        let previous_token = BackendToken::try_new(self.record.token).ok();
-        self.record.token = self.next_token()?;
-        let mut claim = Claim::new(request, self.context.wall_ms);
-        claim.token = self.record.token;
+        let previous_token = self.record.last_token();
+        let token = self.next_token()?;
+        let claim = Claim::new(request, self.context.wall_ms);
 
         // Holds are listed before queue entries.
         let index = 0;
         self.record.claims.insert(index, claim);
+        self.record.assign_token(index, token);
         self.mark_written(index);
 
         self.grant_response(index, previous_token)
@@ -170,8 +169,9 @@ impl<'a> RecordUpdate<'a> {
     ) -> Result<AcquireResponse, CapacityError> {
         let claim = &self.record.claims[index];
         let granted = HoldGrant {
-            token: BackendToken::try_new(claim.token)
-                .map_err(|_| CapacityError::TokensExhausted)?,
+            token: claim
+                .backend_token()
+                .ok_or(CapacityError::TokensExhausted)?,
             previous,
             session: 0,
             valid_for: None,
@@ -293,18 +293,19 @@ impl<'a> RecordUpdate<'a> {
     /// # Errors
     /// Fails if a new token is needed and the key's tokens are exhausted.
     pub fn renew(&mut self, request: &RenewRequest) -> Result<RenewResponse, CapacityError> {
-        let Some(index) = self.find_grant(request.hold, request.token.get()) else {
+        let Some(index) = self.find_grant(request.hold, request.token.first()) else {
             return Ok(RenewResponse::NotOwner);
         };
 
+        let mut new_token = None;
         if request.needs_new_token {
-            self.record.token = self.next_token()?;
+            let token = self.next_token()?;
+            self.record.assign_token(index, token);
+            new_token = Some(token);
         }
-        let new_token = request.needs_new_token.then_some(self.record.token);
 
         let claim = &mut self.record.claims[index];
         claim.extend(request.ttl, &request.owner, self.context.wall_ms);
-        claim.token = new_token.unwrap_or(claim.token);
         if let Some(vacancy) = request.vacancy {
             claim.vacancy = Some(StoredVacancy::Known(vacancy));
             claim.may_idle = false;
@@ -323,7 +324,7 @@ impl<'a> RecordUpdate<'a> {
             remote_waiter: self
                 .oldest_blocked_waiter(request.mode)
                 .map(|(_, waiter)| waiter),
-            token: new_token.and_then(|token| BackendToken::try_new(token).ok()),
+            token: new_token,
             valid_for: None,
         })
     }
@@ -331,7 +332,7 @@ impl<'a> RecordUpdate<'a> {
     /// Removes a hold, and returns whether it was still held. An expired hold stays in the record,
     /// so that others can see that it was lost.
     pub fn release(&mut self, id: HoldId, token: BackendToken) -> bool {
-        let held = self.find_grant(id, token.get());
+        let held = self.find_grant(id, token.first());
         if let Some(index) = held {
             self.record.claims.remove(index);
             self.is_changed = true;
@@ -350,7 +351,7 @@ impl<'a> RecordUpdate<'a> {
         token: BackendToken,
         remaining: Duration,
     ) -> bool {
-        let Some(index) = self.find_grant(id, token.get()) else {
+        let Some(index) = self.find_grant(id, token.first()) else {
             return false;
         };
 
@@ -456,7 +457,7 @@ impl<'a> RecordUpdate<'a> {
             id: Some(claim.id),
             owner: claim.owner.clone(),
             mode: claim.mode,
-            token: BackendToken::try_new(claim.token).ok(),
+            token: claim.backend_token(),
             held_for: Some(self.age(claim.since_ms)),
             expires_in: Some(self.remaining_lifetime(claim)),
             may_be_idle: claim.may_idle,
@@ -491,24 +492,30 @@ impl<'a> RecordUpdate<'a> {
         self.record.claims.iter().position(is_match)
     }
 
-    /// Like [`Self::find_hold`], but an exclusive hold must also have been granted with `token`.
-    pub(super) fn find_grant(&self, id: HoldId, token: u64) -> Option<usize> {
+    /// Like [`Self::find_hold`], but `token` must also be one of an exclusive hold's tokens.
+    pub(super) fn find_grant(&self, id: HoldId, token: FencingToken) -> Option<usize> {
         self.find_hold(id).filter(|index| {
             let claim = &self.record.claims[*index];
-            claim.mode == LockMode::Shared || claim.token == token
+            claim.mode == LockMode::Shared
+                || claim
+                    .backend_token()
+                    .is_some_and(|held| held.contains(token))
         })
     }
 
     /// Returns a token that is larger than the last one, regardless of the clock. It is also at
     /// least the wall clock, so that tokens keep increasing after the server was restored from a
     /// backup, unless they were ahead of the clock.
-    fn next_token(&self) -> Result<u64, CapacityError> {
-        let last = self.record.token.max(self.context.floor);
-        let next = last.saturating_add(1).max(self.context.clock_token());
-        if next > BackendToken::MAX.get() {
-            return Err(CapacityError::TokensExhausted);
-        }
-        Ok(next)
+    fn next_token(&self) -> Result<BackendToken, CapacityError> {
+        let UpdateContext { floor, .. } = self.context;
+        let clock = self.context.clock_token();
+
+        let next = match self.record.last_token() {
+            Some(last) if last.millis() > floor => last.next(clock),
+            // A deleted record may have granted any token of the floor's millisecond.
+            _ => BackendToken::try_new(self.record.token.max(floor).saturating_add(1).max(clock)),
+        };
+        next.map_err(|_| CapacityError::TokensExhausted)
     }
 
     pub(super) fn age(&self, since_ms: i64) -> Duration {

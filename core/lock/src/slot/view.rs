@@ -13,7 +13,7 @@ use crate::{
     lease::{LeaseRef, LeaseState, LeaseView, LockMode, LossReason},
     name::HoldId,
     time::{Deadline, Instant},
-    token::LEASES_PER_HOLD,
+    token::TOKENS_PER_MILLISECOND,
 };
 
 /// A snapshot of a slot's state, for display.
@@ -90,7 +90,7 @@ impl Slot {
             return None;
         };
 
-        hold.leases_served = LEASES_PER_HOLD;
+        hold.leases_served = TOKENS_PER_MILLISECOND;
         hold.is_retained = false;
         hold.attempt.min_hold_until = if min_hold.is_zero() {
             Instant::default()

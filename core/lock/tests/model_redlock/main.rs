@@ -198,14 +198,15 @@ impl RedlockState {
 
         let token = match vote_result(&votes) {
             VoteResult::Granted(token) => Some(token),
-            VoteResult::TokensDiffer(largest) => self.raise_token(client, largest.get()),
+            VoteResult::TokensDiffer(largest) => self.raise_token(client, largest.millis()),
             _ => None,
         };
 
         match token {
             Some(token) if is_still_valid(instant_at(start), instant_at(self.now), ttl()) => {
-                self.has_token_regressed |= self.restarts == 0 && token.get() <= self.highest_token;
-                self.highest_token = self.highest_token.max(token.get());
+                self.has_token_regressed |=
+                    self.restarts == 0 && token.millis() <= self.highest_token;
+                self.highest_token = self.highest_token.max(token.millis());
                 self.clients[client] = ClientState::Granted {
                     since: start,
                     renewal: None,

@@ -268,7 +268,7 @@ impl ReferenceLock {
         let token = BackendToken::try_new(token).expect("tokens stay small");
         AcquireResponse::Granted(HoldGrant {
             token,
-            previous: BackendToken::try_new(token.get() - 1).ok(),
+            previous: BackendToken::try_new(token.millis() - 1).ok(),
             session: 0,
             valid_for: None,
             remote_waiter: self.oldest_blocked_waiter(now, hold, mode),

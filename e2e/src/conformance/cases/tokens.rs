@@ -4,10 +4,11 @@ use std::time::Duration;
 
 use pawl_lock::{
     BackendToken,
-    backend::{ReleaseRequest, RenewRequest, RenewResponse},
+    backend::{AcquireRequest, ReleaseRequest, RenewRequest, RenewResponse},
     lease::LockMode,
     mark::MarkResponse,
 };
+use tokio::time::Instant;
 
 use crate::{
     conformance::{
@@ -15,8 +16,8 @@ use crate::{
         context::{SHORT_TTL, require_queue},
     },
     harness::{
-        AcquireRequestExt as _, BackendHandle, LONG_TTL, TIMEOUT, done_request, expect_response,
-        forget_request, release_request, renew_request,
+        AcquireRequestExt as _, BackendHandle, LONG_TTL, TIMEOUT, acquire_request, done_request,
+        expect_response, forget_request, release_request, renew_request, use_key_rapidly,
     },
 };
 
@@ -47,6 +48,21 @@ pub async fn tokens_increase_from_hold_to_hold(cx: &CaseContext) {
         assert!(Some(token) > last, "{token} after {last:?}");
         last = Some(token);
         a.expect_released(&hold, token).await;
+    }
+}
+
+/// A busy key's tokens advance no faster than the clock, unless it has over 30,000 grants a second.
+pub async fn tokens_keep_to_the_clock_on_a_busy_key(cx: &CaseContext) {
+    let a = cx.sidecar().await;
+    for mode in [LockMode::Exclusive, LockMode::Shared] {
+        let key = cx.new_key();
+        let start = Instant::now();
+
+        let advance = use_key_rapidly(&a, || cx.attempt(&key, &a.profile()).with_mode(mode)).await;
+
+        // The last token may be in the next millisecond, and both ends are rounded down.
+        let limit = start.elapsed() + Duration::from_millis(3);
+        assert!(advance <= limit, "{mode}: {advance:?} within {limit:?}");
     }
 }
 
@@ -140,18 +156,28 @@ pub async fn a_renewal_can_request_a_new_token(cx: &CaseContext) {
 /// A server that has lost a hold may grant the same id again, from its queue. A call with the
 /// earlier grant's token must not act on the new one.
 pub async fn a_call_for_another_grant_has_no_effect(cx: &CaseContext) {
-    let [a, b] = cx.sidecars().await;
+    let a = cx.sidecar().await;
     require_queue(&a.profile());
-    let (key, hold, token) = cx.hold_new_key(&a).await;
-    let earlier = BackendToken::try_new(token.get() - 1).expect("tokens follow the clock");
+    let (_, hold, token) = cx.hold_new_key(&a).await;
+    let earlier = BackendToken::try_new(token.millis() - 1).expect("tokens follow the clock");
 
-    assert_eq!(a.renew(&hold, earlier).await, RenewResponse::NotOwner);
-    let done = done_request(&hold, earlier, "monday", LONG_TTL);
-    for change in [done, forget_request(&hold, earlier)] {
+    assert_other_grant_has_no_effect(&a, &hold, token, earlier).await;
+}
+
+/// Makes every call for `hold` with the token `earlier`, and then releases it with its own `token`.
+pub async fn assert_other_grant_has_no_effect(
+    a: &BackendHandle,
+    hold: &AcquireRequest,
+    token: BackendToken,
+    earlier: BackendToken,
+) {
+    assert_eq!(a.renew(hold, earlier).await, RenewResponse::NotOwner);
+    let done = done_request(hold, earlier, "monday", LONG_TTL);
+    for change in [done, forget_request(hold, earlier)] {
         assert_eq!(a.change_mark(&change).await, MarkResponse::NotOwner);
     }
 
-    let next = Some(cx.attempt(&key, &a.profile()));
+    let next = Some(acquire_request(hold.key.as_str()));
     for (remaining_min_hold, next) in [
         (LONG_TTL, None),
         (Duration::ZERO, None),
@@ -160,12 +186,12 @@ pub async fn a_call_for_another_grant_has_no_effect(cx: &CaseContext) {
         let release = ReleaseRequest {
             next,
             remaining_min_hold,
-            ..release_request(&hold, earlier)
+            ..release_request(hold, earlier)
         };
         let released = expect_response("release", a.backend.release(&release)).await;
         assert!(!released.was_owner);
-        assert_eq!(b.inspect(&key).await.holders[0].token, Some(token));
+        assert_eq!(a.inspect(&hold.key).await.holders[0].token, Some(token));
     }
 
-    a.expect_released(&hold, token).await;
+    a.expect_released(hold, token).await;
 }

@@ -386,10 +386,10 @@ fn flush_at(millis: u64) -> HistoryEntry {
 
 #[test]
 fn only_a_hold_that_was_just_lost_may_have_a_lower_token() {
-    let has_decrease = |token, granted_at| {
+    let has_decrease = |lost_token, token, granted_at| {
         let history = [
             acquire(0, 1),
-            granted(1, 1, 7 * 1024, 50),
+            granted(1, 1, lost_token, 50),
             flush_at(100),
             acquire(110, 2),
             granted(111, 2, 9 * 1024, 150),
@@ -399,9 +399,15 @@ fn only_a_hold_that_was_just_lost_may_have_a_lower_token() {
         !find_violations(&history, GuaranteeLevel::Tokens).is_empty()
     };
 
-    assert!(!has_decrease(7 * 1024 + 1, 201));
-    assert!(has_decrease(7 * 1024 + 1, 5_000));
-    assert!(has_decrease(8 * 1024, 201));
+    let whole = 7 * 1024;
+    assert!(!has_decrease(whole, whole + 1, 201));
+    assert!(!has_decrease(whole, whole + 64, 201));
+    assert!(has_decrease(whole, whole + 1, 5_000));
+    assert!(has_decrease(whole, 8 * 1024, 201));
+
+    let block = whole + 32;
+    assert!(!has_decrease(block, block + 1, 201));
+    assert!(has_decrease(block, block + 32, 201));
 }
 
 #[test]

@@ -152,7 +152,7 @@ async fn an_outcome_that_was_lost_is_read_back() {
     assert!(read_back > token);
     assert_eq!(
         stored_token,
-        read_back.get(),
+        read_back.millis(),
         "the attempt was granted twice"
     );
 }

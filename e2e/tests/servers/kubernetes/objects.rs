@@ -22,7 +22,7 @@ async fn a_lease_object_shows_its_holder() {
     assert!(name.starts_with("pawl.jobs.report-daily-"), "{name}");
     let record = namespace.record().await;
     assert_eq!(record["key"], "report/daily");
-    assert_eq!(record["token"], token.get());
+    assert_eq!(record["token"], token.millis());
     assert_eq!(lease.metadata.labels.unwrap()["pawl.dev/policy"], "jobs");
 
     let spec = lease.spec.unwrap();
@@ -45,8 +45,8 @@ async fn tokens_increase_after_a_deletion() {
         let sidecar = namespace.spawn_backend();
         let hold = attempt(MIN_TTL);
         let token = sidecar.expect_granted(&hold).await.token;
-        assert!(token.get() > last, "{token} after {last}");
-        last = token.get();
+        assert!(token.millis() > last, "{token} after {last}");
+        last = token.millis();
         sidecar.release(&hold, token).await;
         namespace.delete_lease().await;
     }

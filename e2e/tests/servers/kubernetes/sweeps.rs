@@ -86,5 +86,5 @@ async fn a_new_sidecar_deletes_what_earlier_jobs_left_within_seconds() {
         .await;
 
     let token = bystander.expect_granted(&attempt_for(JOBS - 1)).await.token;
-    assert!(token.get() > highest, "{token} after {highest}");
+    assert!(token.millis() > highest, "{token} after {highest}");
 }

@@ -211,7 +211,7 @@ async fn an_abandoned_attempt_is_never_granted() {
         }
 
         let granted = b.acquire_until_granted(&acquire_request("k")).await;
-        assert!(granted.token.get() > 0);
+        assert!(granted.token.millis() > 0);
         b.abandon(&acquire_request("k")).await;
         server.sql("DELETE FROM pawl.locks");
     }

@@ -183,7 +183,7 @@ mod essential {
 
             let other = spawn_backend_at(&server, mode);
             let free = other.expect_granted(&acquire_request("free")).await;
-            assert!(free.token.get() > token.get() + 65_536, "{mode:?}");
+            assert!(free.token.millis() > token.millis() + 65_536, "{mode:?}");
             let busy = other.expect_busy(&acquire_request("held")).await;
             assert_eq!(busy.reason, BusyReason::Held, "{mode:?}");
             assert_eq!(holder.renew_until_response(&held, token).await, EXTENDED);

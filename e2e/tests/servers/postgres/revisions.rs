@@ -289,7 +289,7 @@ mod essential {
             assert_eq!(server.sql(&additions), before);
             sidecar.expect_busy(&acquire_request("shared")).await;
             let granted = sidecar.expect_granted(&acquire_request("new")).await;
-            assert!(granted.token.get() > FLOOR);
+            assert!(granted.token.millis() > FLOOR);
         }
     }
 }

@@ -42,7 +42,7 @@ async fn a_killed_sidecar_keeps_its_keys_until_the_reported_expiry() {
         );
         let delay = freed_at.saturating_since(reported.deadline);
         assert!(delay < Duration::from_secs(2), "{mode:?}: {delay:?} late");
-        assert!(granted.token.get() > reported.token);
+        assert!(granted.token.millis() > reported.token);
     }
 }
 
@@ -74,7 +74,7 @@ async fn a_paused_sidecar_loses_its_keys_after_its_ttl() {
             delay < Duration::from_secs(2),
             "{mode:?}: the key was freed {delay:?} after the deadline"
         );
-        assert!(granted.token.get() > reported.token);
+        assert!(granted.token.millis() > reported.token);
 
         holder.resume();
         let (reason, _) = holder.wait_for_loss();

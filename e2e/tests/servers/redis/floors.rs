@@ -183,7 +183,7 @@ async fn neither_a_hot_key_nor_many_new_ones_push_other_tokens_ahead_of_the_cloc
     cycle(&a, attempt()).await;
 
     let highest = cycle_keys(&a, 3_000).await.into_iter().max().unwrap();
-    assert!(highest.get() <= server_time_ms(&server) + 10);
+    assert!(highest.millis() <= server_time_ms(&server) + 10);
     // A busy machine is too slow to outrun the clock, so also check that the keys are spread.
     assert_eq!(server.run::<usize>(&["ZCARD", FLOORS_KEY]), 256);
 

@@ -166,7 +166,7 @@ mod essential {
             assert_eq!(additions(), before);
             sidecar.expect_busy(&attempt().with_key("shared")).await;
             let granted = sidecar.expect_granted(&attempt().with_key("key/b")).await;
-            assert!(granted.token.get() > FLOOR);
+            assert!(granted.token.millis() > FLOOR);
         }
     }
 
@@ -181,6 +181,6 @@ mod essential {
         sidecar.expect_released(&hold, token).await;
 
         let head: String = server.run(&["GET", HEAD_KEY]);
-        assert_eq!(head, format!("pawl1;addition=1 {} -", token.get()));
+        assert_eq!(head, format!("pawl1;addition=1 {token} -"));
     }
 }

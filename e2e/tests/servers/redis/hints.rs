@@ -95,7 +95,7 @@ async fn a_handover_that_arrives_with_a_new_subscription_is_dropped() {
     // The forgery was well formed.
     publish_forgery();
     waiter
-        .expect_event(|event| handed_over(event).is_some_and(|token| token.get() == 77))
+        .expect_event(|event| handed_over(event).is_some_and(|token| token.millis() == 77))
         .await;
 }
 

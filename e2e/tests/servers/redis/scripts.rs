@@ -3,7 +3,7 @@
 use std::{collections::BTreeSet, sync::LazyLock};
 
 use pawl_backends::redis::scripts::{
-    ABANDON, ACQUIRE, INSPECT, PROBE, RAISE_TOKEN, RELEASE, RENEW, Script, UNDO_GRANT,
+    ABANDON, ACQUIRE, INSPECT, PROBE, RAISE_TOKEN, RELEASE, RENEW, REPAIR, Script, UNDO_GRANT,
 };
 use pawl_e2e::server::redis::RedisServer;
 
@@ -27,6 +27,7 @@ fn find_script(name: &str) -> (&'static LazyLock<Script>, &'static [&'static str
         "abandon" => (&ABANDON, &LOCK_SUFFIXES),
         "undo_grant" => (&UNDO_GRANT, &LOCK_SUFFIXES),
         "raise_token" => (&RAISE_TOKEN, &LOCK_SUFFIXES),
+        "repair" => (&REPAIR, &LOCK_SUFFIXES),
         "inspect" => (&INSPECT, &LOCK_SUFFIXES),
         "probe" => (&PROBE, &LOCK_SUFFIXES),
         other => panic!("there is no script {other}"),
@@ -148,7 +149,24 @@ const CASES: &[(&str, &[&str])] = &[
             "raise_token aa 7000000000000 = 7000000000000",
             "raise_token aa 7000000000000 = 7000000000000",
             // Another hold may already have the smaller token.
-            "raise_token aa 6000000000000 = 7000000000001",
+            "raise_token aa 6000000000000 = 7000000000001.01",
+            "raise_token aa 7000000000001.05 = 7000000000001.05",
+            // A whole millisecond and its blocks overlap.
+            "raise_token aa 7000000000001 = 7000000000001.06",
+            "raise_token aa 7000000000002 = 7000000000002",
+            "raise_token aa 7000000000002.09 = 7000000000003.01",
+        ],
+    ),
+    (
+        "the last token after a repair",
+        &[
+            "repair 0,s,60000,aa,c1,me 7000000000000.05 0 60000 = 7000000000000.05",
+            "repair 0,s,60000,bb,c1,me 7000000000000.03 0 50000 = 7000000000000.03",
+            "acquire 0,s,60000,cc,c1,me any,0 = granted 7000000000000.06 7000000000000.05",
+            "acquire 0,s,60000,bb,c1,me any,0 = granted 7000000000000.03 0",
+            "repair 0,s,60000,dd,c1,me 7000000000000 0 60000 = 7000000000000",
+            "repair 0,s,60000,ee,c1,me 7000000000000.09 0 60000 = 7000000000000.09",
+            "acquire 0,s,60000,ff,c1,me any,0 = granted 7000000000001.01 7000000000000",
         ],
     ),
     ("the probe", &["probe c1 = @ 1"]),
@@ -166,7 +184,10 @@ fn word_matches(expected: &str, word: &str, now: i64) -> bool {
         .map(|time| time.parse().unwrap())
         .or_else(|| parse_time(expected, now));
     match time {
+        // A token may be a block of its millisecond.
         Some(time) => word
+            .split_once('.')
+            .map_or(word, |(millis, _)| millis)
             .parse()
             .is_ok_and(|number: i64| (number - time).abs() <= TOLERANCE_MS),
         None => expected == word,
@@ -222,7 +243,7 @@ fn each_script_replies_as_documented() {
 
     assert_eq!(
         tested.len(),
-        8,
+        9,
         "each script of `find_script` needs a case: {tested:?}"
     );
 }

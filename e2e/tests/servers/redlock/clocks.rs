@@ -45,20 +45,20 @@ async fn a_sidecar_with_a_wrong_clock_harms_no_other() {
     let correct = open_backend_at(nodes.urls(), SHORT_MAX_TTL).await;
     let minute = Duration::from_mins(1);
 
-    let mut last = 0;
+    let mut last = None;
     for ahead in [Duration::ZERO, 300 * YEAR, 50 * YEAR] {
         let wrong = open_with_wrong_clock(&nodes, ahead);
         for sidecar in [&wrong, &correct] {
             let hold = attempt(minute);
             let granted = sidecar.expect_granted(&hold).await;
-            let token = granted.token.get();
-            assert!(token > last, "{token} after {last}");
+            let token = granted.token;
+            assert!(Some(token) > last, "{token} after {last:?}");
             assert!(
-                token.abs_diff(now_ms()) <= TOLERANCE_MS,
+                token.millis().abs_diff(now_ms()) <= TOLERANCE_MS,
                 "{token} at {}",
                 now_ms()
             );
-            last = token;
+            last = Some(token);
             sidecar.expect_released(&hold, granted.token).await;
         }
     }
@@ -93,7 +93,7 @@ async fn tokens_ahead_of_the_clock_are_kept_for_longer() {
 
     let hold = attempt(Duration::from_mins(1));
     let granted = a.expect_granted(&hold).await;
-    assert!(granted.token.get() > ahead);
+    assert!(granted.token.millis() > ahead);
     assert_token_is_kept("a grant").await;
 
     a.renew(&hold, granted.token).await;

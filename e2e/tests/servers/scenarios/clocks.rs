@@ -90,7 +90,7 @@ async fn assert_records_survive(name: &str, writer: &BackendHandle, reader: &Bac
 /// loses its data.
 fn assert_token_is_current(token: BackendToken) {
     let now_ms = Clock::system().wall().unix_millis().unsigned_abs();
-    let error = Duration::from_millis(token.get().abs_diff(now_ms));
+    let error = Duration::from_millis(token.millis().abs_diff(now_ms));
     assert!(error < MINUTE, "the token is off by {error:?}");
 }
 

@@ -10,7 +10,7 @@ use pawl_e2e::{
     stalls::StallMeter,
 };
 use pawl_kit::clock::Clock;
-use pawl_lock::token::LEASES_PER_HOLD;
+use pawl_lock::BackendToken;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
@@ -108,7 +108,6 @@ pub(crate) async fn sidecars_that_take_turns_retain_nothing(backend: &str) {
     let [one, other] = start_two_sidecars(backend).await;
     let path = lock_path(backend, "in-turns");
 
-    // Only the first lease of a hold has a token that is a multiple of `LEASES_PER_HOLD`.
     let reuses_retained_hold = async |sidecar: &SidecarProcess| {
         let lease = acquire_with_wait(sidecar, &path).await;
         let mut caller = sidecar.connect().await.unwrap();
@@ -116,7 +115,7 @@ pub(crate) async fn sidecars_that_take_turns_retain_nothing(backend: &str) {
         // Give the release time to reach the server, so that the next acquire does not find the
         // key busy.
         sleep(Duration::from_millis(30)).await;
-        !lease.token.is_multiple_of(LEASES_PER_HOLD.into())
+        BackendToken::starting_at(lease.token).is_err()
     };
 
     for sidecar in [&one, &other, &one, &other, &one, &one] {

@@ -154,7 +154,7 @@ fn a_refusal_has_the_token_of_the_current_lease_or_none() {
         let second = harness.begin_acquire("a", wait_secs(5)).unwrap();
         harness.release(&first.lease_id).await.unwrap();
         let token = second.await.unwrap().grants[0].token;
-        assert_eq!(token.hold_token(), first.grants[0].token.hold_token());
+        assert_eq!(token.millis(), first.grants[0].token.millis());
 
         for (sidecar, expected) in [(&harness, Some(token)), (&other, None)] {
             let caller = sidecar.begin_acquire("a", wait_secs(0)).unwrap();

@@ -201,7 +201,8 @@ fn the_hold_of_a_cancelled_forget_is_released_and_serves_no_other_lease() {
         drop(forgetting);
 
         let token = next.await.unwrap().grants[0].token.get();
-        assert_eq!(token % 1024, 0, "this is not the first lease of a new hold");
+        let is_first = pawl_lock::BackendToken::starting_at(token).is_ok();
+        assert!(is_first, "this is not the first lease of a new hold");
     });
 }
 

@@ -3,7 +3,7 @@
 
 use std::time::Duration;
 
-use pawl_lock::{backend::BackendProfile, lease::LockMode, token::LEASES_PER_HOLD};
+use pawl_lock::{backend::BackendProfile, lease::LockMode, token::TOKENS_PER_MILLISECOND};
 
 use super::harness::{
     Harness, ScriptedResponse, key, poll_once, run_tasks, settings, wait_secs, with_harness,
@@ -205,7 +205,7 @@ fn more_shared_waiters_than_a_hold_has_tokens_are_all_granted() {
             mode: LockMode::Shared,
             ..wait_secs(5)
         };
-        let readers: Vec<_> = (0..LEASES_PER_HOLD + 76)
+        let readers: Vec<_> = (0..TOKENS_PER_MILLISECOND + 76)
             .map(|_| harness.begin_acquire("a", shared.clone()).unwrap())
             .collect();
         harness.release(&writer.lease_id).await.unwrap();
