@@ -25,6 +25,7 @@ mod batcher;
 mod cas;
 mod connection;
 mod hint;
+mod independent_servers;
 pub mod postgres;
 pub mod redis;
 pub mod redlock;

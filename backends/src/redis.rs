@@ -71,6 +71,7 @@ use connection::{
 };
 use renewals::RenewalBatcher;
 use repeated::RepeatedAttempts;
+use visits::AddressVisits;
 
 pub(super) mod calls;
 mod cluster;
@@ -83,6 +84,7 @@ mod renewals;
 mod repeated;
 pub mod reply;
 pub mod scripts;
+mod visits;
 
 /// How long the tombstone of an abandoned attempt outlives the attempt's ttl. No call stays in
 /// flight for longer than this.
@@ -100,6 +102,7 @@ pub struct RedisBackend {
     renewals: RenewalBatcher,
     repeated_attempts: RepeatedAttempts,
     sink: Arc<EventSink>,
+    visits: AddressVisits,
 }
 
 /// How many replicas must confirm a grant or renewal, and how long they may take.
@@ -219,6 +222,7 @@ impl RedisBackend {
                 confirmation,
                 is_clustered,
             ),
+            visits: AddressVisits::new(manager.endpoint(), &scope, sidecar_id),
             scripts,
             manager,
             grant_manager,
@@ -373,6 +377,7 @@ impl Backend for RedisBackend {
     }
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<AcquireResponse, BackendError> {
+        self.visits.detector.check()?;
         self.record_ttl(request.ttl);
 
         let call = self.manager_for_grants().call(|connection| async move {
@@ -433,7 +438,7 @@ impl Backend for RedisBackend {
         // Release the hold and try the next attempt in the same script.
         self.record_ttl(next.ttl);
         let call = self.manager_for_grants().call(|connection| async move {
-            if self.check_eviction(&connection).is_err() {
+            if self.check_eviction(&connection).is_err() || self.visits.detector.is_refusing() {
                 // Release the hold anyway. The next attempt gets the error when it calls `acquire`.
                 return self.scripts.release(&connection, request).await;
             }
@@ -506,6 +511,7 @@ impl Backend for RedisBackend {
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {
         let mut findings = self.check_server().await?;
         findings.extend(self.check_permissions().await?);
+        findings.extend(self.check_address().await);
         Ok(findings)
     }
 

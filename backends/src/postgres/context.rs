@@ -16,7 +16,10 @@ use tokio::sync::watch;
 use super::{
     config::PostgresConfig, errors::PostgresError, history::ClusterHistory, own_holds::OwnHolds,
 };
-use crate::{connection::response_timeout::ResponseTimeout, sink::EventSink};
+use crate::{
+    connection::response_timeout::ResponseTimeout, independent_servers::IndependentServerDetector,
+    sink::EventSink,
+};
 
 /// The upper bound on the response timeout. It exceeds both [`MAX_LOCK_TIMEOUT`] and the duration
 /// of a slow commit.
@@ -32,6 +35,7 @@ pub(super) struct BackendContext {
     /// The policy's maximum ttl, in milliseconds.
     max_ttl_ms: AtomicU32,
     pub(super) history: ClusterHistory,
+    pub(super) independent_servers: IndependentServerDetector,
     /// Whether this process has used the schema.
     pub(super) has_used_schema: AtomicBool,
     /// When the tables that this process last used were created, in microseconds since the Unix
@@ -58,6 +62,7 @@ impl BackendContext {
             response_timeout: Arc::new(ResponseTimeout::with_max(MAX_RESPONSE_TIMEOUT)),
             max_ttl_ms: AtomicU32::new(0),
             history: ClusterHistory::default(),
+            independent_servers: IndependentServerDetector::new(config.endpoint.to_string()),
             has_used_schema: AtomicBool::new(false),
             schema_created_us: Mutex::default(),
             session_count: AtomicU64::new(0),

@@ -1,6 +1,7 @@
 //! A TCP proxy that injects faults.
 
 use std::{
+    collections::VecDeque,
     sync::{
         Arc, OnceLock,
         atomic::{AtomicU8, AtomicUsize, Ordering},
@@ -8,6 +9,7 @@ use std::{
     time::Duration,
 };
 
+use parking_lot::Mutex;
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{
@@ -59,6 +61,8 @@ enum DataDirection {
 }
 
 struct ProxyState {
+    /// The ports that new connections go to in turn, starting with the first.
+    upstreams: Mutex<VecDeque<u16>>,
     /// The current [`ProxyFault`], as its discriminant.
     fault: AtomicU8,
     /// How often [`ProxyFault::StallExisting`] has been set. A connection is stalled if this count
@@ -73,7 +77,7 @@ struct ProxyState {
     close: Notify,
     /// Notified when the fault changes.
     fault_changed: Notify,
-    /// The ports to rewrite in responses, each with its replacement, as decimal strings.
+    /// The decimal ports or other words to rewrite in responses, each with its replacement.
     port_rewrites: OnceLock<Vec<[String; 2]>>,
 }
 
@@ -89,6 +93,7 @@ impl TcpProxy {
         let port = listener.local_addr().expect("the listener is bound").port();
 
         let shared = Arc::new(ProxyState {
+            upstreams: Mutex::new([upstream].into()),
             fault: AtomicU8::new(ProxyFault::None as u8),
             stall_count: AtomicUsize::new(0),
             delay_count: AtomicUsize::new(0),
@@ -101,7 +106,7 @@ impl TcpProxy {
         });
 
         let mut tasks = JoinSet::new();
-        tasks.spawn(accept(listener, upstream, Arc::clone(&shared)));
+        tasks.spawn(accept(listener, Arc::clone(&shared)));
 
         Self {
             port,
@@ -152,6 +157,19 @@ impl TcpProxy {
         let _ = self.shared.port_rewrites.set(ports);
     }
 
+    /// Replaces a word in responses, as a proxy does that makes up a server's id. Only the first
+    /// call of this and [`Self::rewrite_ports`] has an effect. Both words must have one length.
+    pub fn rewrite_word(&self, word: &str, replacement: &str) {
+        let rewrite = [word, replacement].map(str::to_owned);
+        let _ = self.shared.port_rewrites.set(vec![rewrite]);
+    }
+
+    /// Sends new connections to these ports in turn, starting with the first. There must be at
+    /// least one. Open connections stay with their server.
+    pub fn route_to(&self, upstreams: &[u16]) {
+        *self.shared.upstreams.lock() = upstreams.iter().copied().collect();
+    }
+
     /// Closes all open connections.
     pub fn close_connections(&self) {
         self.shared.close.notify_waiters();
@@ -177,6 +195,13 @@ impl TcpProxy {
 }
 
 impl ProxyState {
+    fn next_upstream(&self) -> u16 {
+        let mut upstreams = self.upstreams.lock();
+        let port = upstreams[0];
+        upstreams.rotate_left(1);
+        port
+    }
+
     /// Waits while data in this direction is delayed.
     async fn wait_while_delayed(&self, direction: DataDirection) {
         let one_way = match direction {
@@ -196,10 +221,11 @@ impl ProxyState {
     }
 }
 
-async fn accept(listener: TcpListener, upstream: u16, shared: Arc<ProxyState>) {
+async fn accept(listener: TcpListener, shared: Arc<ProxyState>) {
     let mut connections = JoinSet::new();
     while let Ok((client, _)) = listener.accept().await {
         shared.accepted.fetch_add(1, Ordering::Relaxed);
+        let upstream = shared.next_upstream();
         if let Ok(server) = TcpStream::connect(("127.0.0.1", upstream)).await {
             connections.spawn(serve(client, server, Arc::clone(&shared)));
         }

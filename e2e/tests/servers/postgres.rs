@@ -14,6 +14,7 @@ mod former_primary;
 mod heartbeats;
 mod hints;
 mod holds;
+mod independent_servers;
 mod limits;
 mod listening;
 mod locked_tables;

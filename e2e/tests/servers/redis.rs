@@ -11,6 +11,7 @@ mod fixture;
 mod floors;
 mod formats;
 mod hints;
+mod independent_servers;
 pub(crate) mod maintenance;
 mod marks;
 mod memory;

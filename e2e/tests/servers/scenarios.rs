@@ -7,6 +7,7 @@ pub(crate) mod edits;
 pub(crate) mod forced_exits;
 pub(crate) mod forged_hints;
 pub(crate) mod fresh_grants;
+pub(crate) mod independent_servers;
 pub(crate) mod maintenance;
 pub(crate) mod nemesis;
 pub(crate) mod permits;

@@ -23,7 +23,7 @@ use super::{
 };
 use crate::{
     connection::{
-        manager::{self, Dialer},
+        manager::{self, ConnectionLabel, Dialer},
         response_timeout::ResponseTimeout,
     },
     redis::errors::RedisBackendError,
@@ -59,6 +59,17 @@ impl RedisConnectionManager {
     /// Returns the endpoint that this manager dials.
     pub fn endpoint(&self) -> &RedisEndpoint {
         &self.dialer().endpoint
+    }
+}
+
+impl RedisEndpoint {
+    /// Opens a connection that no manager maintains, without a timeout. The address must not be
+    /// that of Sentinels.
+    pub(in crate::redis) async fn connect_once(&self) -> Result<RedisConnection, BackendError> {
+        let closed = CancellationToken::new();
+        let socket = connect(self, None, &closed).await?;
+        let label = ConnectionLabel::next(RedisDialer::SERVER);
+        Ok(RedisConnection::new(socket, label, &closed))
     }
 }
 

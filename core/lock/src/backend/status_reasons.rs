@@ -20,6 +20,8 @@ pub const POOLER_DETECTED: &str = "PoolerDetected";
 pub const ISOLATION_UNSAFE: &str = "IsolationUnsafe";
 /// The servers of a Postgres URL are not one cluster with one primary.
 pub const CLUSTER_SPLIT: &str = "ClusterSplit";
+/// The address of Redis or Postgres leads to several servers, each of which grants the same keys.
+pub const INDEPENDENT_SERVERS: &str = "IndependentServers";
 /// Too few replicas confirm writes, or grants do not wait for them, so a failover may lose a lock.
 pub const REPLICAS_UNCONFIRMED: &str = "ReplicasUnconfirmed";
 /// The server's version lacks a feature that the backend needs.

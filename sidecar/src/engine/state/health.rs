@@ -72,6 +72,15 @@ impl BackendHealth {
         findings.find_map(|finding| finding.recovers_at)
     }
 
+    /// Returns the error for all requests, if not even the existing holds may serve new leases. The
+    /// backend cannot refuse those leases, because they need no call.
+    pub(crate) fn refusal(&self) -> Option<BackendError> {
+        let mut findings = self.findings().iter();
+        let finding = findings.find(|finding| finding.reason == reasons::INDEPENDENT_SERVERS)?;
+        let error = BackendError::not_applied(ErrorCategory::Unsafe, finding.message.clone());
+        Some(error.with_reason(finding.reason))
+    }
+
     /// Returns whether the backend delivers hints. Among other things, hints tell this sidecar that
     /// another one is waiting for a key that it retains. Hints do not work through a connection
     /// pooler, or without permission to publish and subscribe. Returns `None` if there has been no

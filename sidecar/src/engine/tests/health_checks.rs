@@ -2,10 +2,13 @@
 
 use std::time::Duration;
 
-use pawl_lock::backend::{CallOutcome, ErrorCategory};
+use pawl_lock::backend::{CallOutcome, ErrorCategory, Finding, status_reasons};
 
-use super::harness::{Harness, ScriptedResponse, run_tasks, with_harness};
-use crate::{engine::AcquireOptions, metrics::BackendOperation};
+use super::harness::{Harness, ScriptedResponse, poll_once, run_tasks, wait_secs, with_harness};
+use crate::{
+    engine::{AcquireOptions, EngineError},
+    metrics::BackendOperation,
+};
 
 const SPEC: &str = "{backend: {memory: {}}, lease: {ttl: 10s, retain: 0s}}";
 const FAILURE: ScriptedResponse =
@@ -194,5 +197,39 @@ fn the_check_after_a_recovery_comes_at_a_random_time() {
 
         delays.sort_unstable();
         assert!(delays[7] - delays[0] > 1, "{delays:?}");
+    });
+}
+
+/// The scripted backend refuses no call, as a real one would not see these requests.
+#[test]
+fn behind_independent_servers_existing_holds_serve_no_new_lease() {
+    let spec = "{backend: {memory: {}}, lease: {retain: 1m}, acquire: {maxWait: 1m}}";
+    with_harness(spec, async |harness| {
+        let held = harness.grant("held");
+        let mut waiter = harness.begin_acquire("held", wait_secs(60)).unwrap();
+        for _ in 0..3 {
+            let lease = harness.grant("retained");
+            harness.release(&lease.lease_id).await.unwrap();
+        }
+
+        let finding = Finding::fatal(status_reasons::INDEPENDENT_SERVERS, "two servers");
+        *harness.script.findings.lock().unwrap() = vec![finding];
+        harness.advance_secs(31).await;
+        assert!(!is_backend_ready(&harness));
+        assert_eq!(harness.holder_count("retained").await, 1);
+
+        let request = harness.acquire_now("retained", AcquireOptions::default());
+        for result in [Some(request), poll_once(&mut waiter)] {
+            let Some(Err(EngineError::Backend { error, .. })) = result else {
+                panic!("expected a refusal, got {result:?}");
+            };
+            assert_eq!(error.category(), ErrorCategory::Unsafe);
+            assert_eq!(error.to_string(), "two servers");
+        }
+
+        harness.script.findings.lock().unwrap().clear();
+        harness.advance_secs(31).await;
+        harness.grant("retained");
+        harness.release(&held.lease_id).await.unwrap();
     });
 }
