@@ -19,7 +19,7 @@ spec:
         - { name: PAWL_ADMIN, value: "127.0.0.1:24601" }
         - { name: PAWL_TOKEN_FILE, value: /var/run/pawl/token }
         - { name: PAWL_SHARED_FILES, value: "true" }
-        - { name: PAWL_ON_TERM, value: release }
+        - { name: PAWL_DRAIN_TIMEOUT, value: 3s }
       startupProbe: { exec: { command: [/pawl-sidecar, --probe] }, timeoutSeconds: 10, failureThreshold: 6 }
       volumeMounts:
         - { name: policies, mountPath: /etc/pawl/policies }

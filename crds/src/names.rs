@@ -88,10 +88,8 @@ pub mod env {
     pub const COPY_CLI: &str = "PAWL_COPY_CLI";
     /// Sidecar: the [`crate::LeaderKey`] whose fencing token its status reports.
     pub const LEADER: &str = "PAWL_LEADER";
-    /// Sidecar: what happens to leases after SIGTERM. `lapse` lets them expire. `release` releases
-    /// those of `Efficiency` policies, unless their owners are known to be alive. Injected sidecars
-    /// use `release`.
-    pub const ON_TERM: &str = "PAWL_ON_TERM";
+    /// Sidecar: how long it still serves its leases after SIGTERM.
+    pub const DRAIN_TIMEOUT: &str = "PAWL_DRAIN_TIMEOUT";
     /// Sidecar: the holder's display name. Injected sidecars use the pod's name.
     pub const IDENTITY: &str = "PAWL_IDENTITY";
     /// Application: base URL of the lock API.

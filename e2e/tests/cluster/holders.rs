@@ -72,21 +72,14 @@ pub(super) fn a_deleted_holder_hands_over(kube: &KubeCluster) {
 
 /// Checks that a lock is handed over when `terminate` terminates its holder's pod.
 ///
-/// The lease is acquired with a plain request, so no connection is tied to it and only the pod's
-/// termination releases it. The locks are Kubernetes Leases with a ttl of a minute, so a quick
-/// grant to the successor proves that the lock was released. The policy's purpose is `Efficiency`,
-/// because with `Correctness` such a lease is left to expire.
+/// The locks are Kubernetes Leases with a ttl of a minute, so a quick grant to the successor proves
+/// that the lock was released.
 fn check_handover(kube: &KubeCluster, namespace: &str, terminate: impl Fn(&KubeCluster, &str)) {
     kube.create_namespace(namespace);
     allow_lease_access(kube, namespace);
     kube.apply(
         namespace,
-        &policy_with_purpose(
-            "Efficiency",
-            "leases",
-            "{kubernetes: {}}",
-            "lease: {ttl: 1m, maxTtl: 2m}",
-        ),
+        &policy_manifest("leases", "{kubernetes: {}}", "lease: {ttl: 1m, maxTtl: 2m}"),
     );
     start_two_pods(kube, namespace, "leases");
 
@@ -94,21 +87,17 @@ fn check_handover(kube: &KubeCluster, namespace: &str, terminate: impl Fn(&KubeC
     kube.run(&["delete", "namespace", namespace, "--wait=false"]);
 }
 
-/// Acquires a lock in pod `one`, queues pod `two` for it, and calls `terminate`. Checks that pod
-/// `two` gets the lock 3 to 4 s after the sidecar of pod `one` starts draining. The sidecar gives
-/// its application those 3 s to finish before it releases the lock.
+/// Holds a lock with a stream in pod `one`, queues pod `two` for it, and calls `terminate`. Checks
+/// that pod `two` has the lock a second after the sidecar of pod `one` starts draining. A plain
+/// lease keeps that sidecar running for 3 s, and its key stays held.
 pub(super) fn assert_handover(
     kube: &KubeCluster,
     namespace: &str,
     terminate: impl Fn(&KubeCluster, &str),
 ) {
-    let first_token = wait_for_grant(
-        kube,
-        namespace,
-        "one",
-        "-/the-key",
-        &json!({"renew": "auto"}),
-    );
+    wait_for_grant(kube, namespace, "one", "-/plain", &json!({}));
+    hold_with_stream(kube, namespace, "one", "-/the-key", &json!({}));
+    let (_, first_token) = wait_for_logged_grant(kube, namespace, "one", "-/the-key");
     let other = acquire(kube, namespace, "two", "-/the-key", &json!({}));
     assert_eq!(other["status"], 423, "{other}");
 
@@ -117,7 +106,7 @@ pub(super) fn assert_handover(
     let stalls = StallMeter::start();
     terminate(kube, namespace);
 
-    let (granted_at, second_token) = wait_for_successor(kube, namespace, "-/the-key");
+    let (granted_at, second_token) = wait_for_logged_grant(kube, namespace, "two", "-/the-key");
     assert!(
         second_token > first_token,
         "{second_token} after {first_token}"
@@ -135,15 +124,12 @@ pub(super) fn assert_handover(
         exited_at - sigterm_at,
     );
 
-    // The lower bound is just under 3 s, because the container runtime timestamps the sidecar's log
-    // line a moment after SIGTERM.
     let stalled = stalls.total().as_secs_f64();
-    let expected_delay = 2.9 - stalled..4.0 + stalled;
-    assert!(
-        expected_delay.contains(&(granted_at - sigterm_at)),
-        "{lines:?}"
-    );
-    assert!(exited_at - sigterm_at < expected_delay.end, "{lines:?}");
+    assert!(granted_at - sigterm_at < 1.0 + stalled, "{lines:?}");
+    assert!(exited_at - sigterm_at < 4.0 + stalled, "{lines:?}");
+
+    let plain = acquire(kube, namespace, "two", "-/plain", &json!({}));
+    assert_eq!(plain["status"], 423, "{plain}");
 }
 
 /// Starts a streaming acquire in the background of pod `two`, and waits until it is queued.
@@ -160,11 +146,11 @@ curl -sS -N -X POST -H 'Accept: text/event-stream' -H 'Content-Type: application
     });
 }
 
-/// Waits until pod `two` is granted the lock that it queued for. Returns the Unix time of the grant
-/// in seconds, and the fencing token.
-fn wait_for_successor(kube: &KubeCluster, namespace: &str, lock: &str) -> (f64, u64) {
-    kube.wait_until("the successor has the lock", 60, || {
-        let log = kube.log(namespace, "two");
+/// Waits until a pod has logged the grant of a streaming acquire. Returns the Unix time of the
+/// grant in seconds, and the fencing token.
+fn wait_for_logged_grant(kube: &KubeCluster, namespace: &str, pod: &str, lock: &str) -> (f64, u64) {
+    kube.wait_until(&format!("{pod} has the lock"), 60, || {
+        let log = kube.log(namespace, pod);
         let mut lines = log.lines().filter_map(|line| {
             let (time, data) = line.split_once(&format!(" {lock} data: "))?;
             let data: Value = serde_json::from_str(data).unwrap();
@@ -208,10 +194,8 @@ pub(super) fn an_application_that_ignores_sigterm_keeps_its_key(kube: &KubeClust
         kube.follow_log(namespace, name, "app")
     });
 
-    // The keys that must stay held, as an index into `pods` and a policy. The deleted pod keeps
-    // both its keys, because the kubelet kills its sidecar before it releases anything. The
-    // signalled pod keeps only the key of the `Correctness` policy.
-    let held = [(0, "data"), (0, "work"), (1, "data")];
+    // The keys that must stay held, as an index into `pods` and a policy.
+    let held = [(0, "data"), (0, "work"), (1, "data"), (1, "work")];
     let lock = |(pod, policy): (usize, &str)| format!("{policy}/{}", pods[pod]);
     for key in held {
         queue_waiter(kube, namespace, &lock(key));
@@ -227,7 +211,7 @@ pub(super) fn an_application_that_ignores_sigterm_keeps_its_key(kube: &KubeClust
 done"#;
     kube.exec(namespace, signalled_pod, script).unwrap();
     let grant_times = held.map(|key| {
-        let (granted_at, _) = wait_for_successor(kube, namespace, &lock(key));
+        let (granted_at, _) = wait_for_logged_grant(kube, namespace, "two", &lock(key));
         granted_at
     });
     delete(signalled_pod);

@@ -20,3 +20,4 @@ mod resilience;
 mod scale;
 mod sidecar_restarts;
 mod silent_connections;
+mod termination;

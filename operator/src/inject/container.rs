@@ -25,6 +25,10 @@ const SIDECAR_BINARY: &str = "/pawl-sidecar";
 const SHARED_FILES_ENV: &str = "PAWL_SHARED_FILES";
 const LOG_FORMAT_ENV: &str = "PAWL_LOG_FORMAT";
 
+/// How long the sidecar serves its leases after SIGTERM, so that an application that gets the
+/// signal at the same time can still release them. A sidecar without leases exits at once.
+const DRAIN_TIMEOUT: &str = "3s";
+
 /// The optional volumes that a pod needs. The volume with the policies is always added.
 #[expect(
     clippy::struct_excessive_bools,
@@ -47,11 +51,9 @@ pub(super) struct RequiredVolumes {
 /// Builds the container as a native sidecar: an init container with `restartPolicy: Always`, which
 /// starts before the containers that follow it and stops after the application's containers.
 ///
-/// By the time the sidecar receives SIGTERM, the application has therefore usually exited, and the
-/// sidecar releases the leases of `Efficiency` policies. A liveness probe would make that release
-/// unsafe, so there is none: the kubelet also sends SIGTERM to a container that fails that probe,
-/// even though the application is still running. Instead, a sidecar whose event loop hangs
-/// terminates itself without releasing anything.
+/// SIGTERM does not prove that the application has exited, so the sidecar leaves the remaining
+/// leases to expire (invariant: Reported expiries are binding). It has no liveness probe, because a
+/// sidecar whose event loop hangs terminates itself.
 ///
 /// The startup probe runs a command in the container, because a service mesh may reject the
 /// kubelet's connections, either because its proxy is not running yet or because they have no
@@ -109,7 +111,7 @@ fn environment(extra: &[EnvVar], settings: &PodSettings, required: RequiredVolum
         // Listens on both address families, or on the one that the pod has.
         variable(env::ADMIN, &format!("[::]:{}", settings.admin_port)),
         json!({"name": "POD_NAME", "valueFrom": {"fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.name"}}}),
-        variable(env::ON_TERM, "release"),
+        variable(env::DRAIN_TIMEOUT, DRAIN_TIMEOUT),
         variable(LOG_FORMAT_ENV, "json"),
     ];
 

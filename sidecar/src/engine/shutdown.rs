@@ -49,8 +49,8 @@ pub enum OnTerm {
     /// notice period. All other leases expire at the backend.
     #[default]
     Lapse,
-    /// Assume that the applications have exited, as when a pod is deleted, and release the leases
-    /// of `Efficiency` policies. A lease still lapses if its policy is for `Correctness` or if its
-    /// owner is known to be alive, which means that the connection it was granted on is still open.
+    /// Assume that the applications have exited, and release the leases of `Efficiency` policies. A
+    /// lease still lapses if its policy is for `Correctness` or if its owner is known to be alive,
+    /// which means that the connection it was granted on is still open.
     Release,
 }

@@ -85,8 +85,8 @@ spec:
         fieldRef:
           apiVersion: v1
           fieldPath: metadata.name
-    - name: PAWL_ON_TERM
-      value: release
+    - name: PAWL_DRAIN_TIMEOUT
+      value: 3s
     - name: PAWL_LOG_FORMAT
       value: json
     - name: PAWL_TOKEN_FILE
