@@ -5,7 +5,7 @@ use serde_json::{Map, Value};
 use serde_saphyr::{ExternalMessageSource, budget::BudgetBreach, granit_parser::ErrorKind};
 
 use crate::LockPolicy;
-use crate::{Violation, structure, validate::validate};
+use crate::{Violation, names::WITHDRAWAL_KIND, structure, validate::validate};
 
 /// The maximum size of a policy document, in bytes.
 pub const MAX_DOCUMENT_BYTES: usize = 64 * 1024;
@@ -115,6 +115,11 @@ pub fn parse(text: &str) -> Result<LockPolicy, PolicyParseError> {
 pub fn parse_name(text: &str) -> Option<String> {
     let document = parse_document(text).ok()?;
     document["metadata"]["name"].as_str().map(str::to_owned)
+}
+
+/// Returns whether a document is the operator's withdrawal of a policy, which [`parse`] rejects.
+pub fn is_withdrawal(text: &str) -> bool {
+    parse_document(text).is_ok_and(|document| document["kind"] == WITHDRAWAL_KIND)
 }
 
 /// Sets the field at a dotted `path` of a document, such as `spec.lease.ttl`, from text that was

@@ -6,6 +6,8 @@
 pub const API_VERSION: &str = "pawl.dev/v1alpha1";
 /// `kind` of a policy document.
 pub const KIND: &str = "LockPolicy";
+/// `kind` of the document that sidecars get in place of a policy while the operator moves it.
+pub const WITHDRAWAL_KIND: &str = "Withdrawal";
 /// Field manager of the objects that the operator applies.
 pub const FIELD_MANAGER: &str = "pawl-operator";
 /// Namespace of a document that does not specify one, as with `kubectl apply` without a context.
@@ -24,7 +26,8 @@ pub mod labels {
     /// On the `ConfigMap` that the operator generates for a policy: that policy's name. On a Lease
     /// of the `kubernetes` backend: the policy that its key belongs to.
     pub const POLICY: &str = "pawl.dev/policy";
-    /// On all objects that the operator creates; the value is [`super::FIELD_MANAGER`].
+    /// On all objects that the operator creates, and in the policy files that it delivers; the
+    /// value is [`super::FIELD_MANAGER`].
     pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 }
 

@@ -11,10 +11,7 @@ pub(crate) fn make_structural_with_rules(schema: &mut Schema) {
     make_structural(schema);
 
     for (path, rules) in RULES {
-        let mut rules: Vec<_> = rules().into_iter().map(ValidationRule::into_cel).collect();
-        if path.is_empty() {
-            rules.extend(crate::location::cel_rules());
-        }
+        let rules: Vec<_> = rules().into_iter().map(ValidationRule::into_cel).collect();
 
         let pointer: Vec<_> = path
             .split_terminator('.')

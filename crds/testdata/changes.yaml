@@ -1,4 +1,4 @@
-# Changes of a policy, as `kubectl apply` makes them: taken, or refused because the keys would move while the purpose is Correctness.
+# Changes of a policy. The API server accepts all of them. A sidecar without an operator refuses those that move the keys while the purpose is Correctness.
 #
 # name     what is tried
 # base     the policy of policies/ that it starts from

@@ -141,31 +141,17 @@ fn compile_cel_validator() -> CelValidator {
     CelValidator { schema, compiled }
 }
 
-/// Evaluates the CEL rules for a new policy. Returns the path and message of each violation.
+/// Evaluates the CEL rules as the API server does, after dropping nulls and applying defaults.
+/// Returns the path and message of each violation.
 fn cel_violations_on_create(
     validator: &CelValidator,
     document: &Value,
 ) -> BTreeSet<(String, String)> {
-    cel_violations_on_update(validator, None, document)
-}
+    let mut document = document.clone();
+    drop_nulls(&mut document);
+    let document = with_defaults(&validator.schema, &document);
 
-/// Evaluates the CEL rules as the API server does, after dropping nulls and applying defaults. If
-/// `old` is `None`, the transition rules are skipped.
-fn cel_violations_on_update(
-    validator: &CelValidator,
-    old: Option<&Value>,
-    document: &Value,
-) -> BTreeSet<(String, String)> {
-    let normalize = |document: &Value| {
-        let mut document = document.clone();
-        drop_nulls(&mut document);
-        with_defaults(&validator.schema, &document)
-    };
-
-    let old = old.map(normalize);
-    let document = normalize(document);
-
-    let result = Validator::new().validate_compiled(&validator.compiled, &document, old.as_ref());
+    let result = Validator::new().validate_compiled(&validator.compiled, &document, None);
     let Err(errors) = result else {
         return BTreeSet::new();
     };
@@ -293,8 +279,7 @@ fn old_and_new_documents(case: &UpdateCase) -> (Value, Value) {
 }
 
 #[test]
-fn both_validators_agree_on_each_update() {
-    let validator = compile_cel_validator();
+fn a_sidecar_without_an_operator_refuses_the_updates_that_move_a_correctness_policy() {
     let cases: Vec<UpdateCase> = read_yaml(&testdata("changes.yaml"));
 
     for case in cases {
@@ -313,14 +298,6 @@ fn both_validators_agree_on_each_update() {
             .collect();
         let expected: Vec<_> = case.field.as_deref().into_iter().collect();
         assert_eq!(fields, expected, "{}", case.name);
-
-        let cel_violations = cel_violations_on_update(&validator, Some(&old), &new);
-        assert_eq!(
-            paths_and_messages(&violations),
-            cel_violations,
-            "{}",
-            case.name
-        );
     }
 }
 
@@ -337,14 +314,6 @@ fn every_cel_rule_is_violated_by_some_case() {
         for violation in
             cel_violations_on_create(&validator, &build_document(&case.base, &case.set))
         {
-            rules.remove(&violation);
-        }
-    }
-
-    let changes: Vec<UpdateCase> = read_yaml(&testdata("changes.yaml"));
-    for case in &changes {
-        let (old, new) = old_and_new_documents(case);
-        for violation in cel_violations_on_update(&validator, Some(&old), &new) {
             rules.remove(&violation);
         }
     }

@@ -6,7 +6,7 @@
 //! 1. [`dereference`] collects these objects from the watch caches.
 //! 2. [`validate`] checks the policy, and [`handover`] decides whether sidecars may receive it yet.
 //! 3. `deliver` plans two ConfigMaps: the one that sidecars mount (see [`render`]), and the
-//!    *location record*, which says where a `Correctness` policy stores its keys (see [`record`]).
+//!    *location record*, which says where the policy stores its keys (see [`record`]).
 //!    [`status`] builds the status.
 //! 4. [`apply`] writes whatever has changed.
 //!

@@ -1328,14 +1328,6 @@ spec:
               message: "must be at least 5s with bucket: a write can take a second"
               reason: FieldValueInvalid
               rule: "!has(self.backend.bucket) || duration(self.lease.ttl) >= duration('5s')"
-            - fieldPath: .backend
-              message: "must keep the same server and schema while purpose is Correctness, because sidecars apply a change at different times, so a key could have two holders: delete and recreate the policy, and the operator will wait for the old policy's leases to end"
-              reason: FieldValueForbidden
-              rule: "(self.purpose != 'Correctness' && oldSelf.purpose != 'Correctness') || ((has(self.backend.postgres) && has(oldSelf.backend.postgres) && self.backend.postgres.url.find('/[A-Za-z0-9_.-]+([?].*)?$').find('^/[A-Za-z0-9_.-]+([?]host=.*)?') == oldSelf.backend.postgres.url.find('/[A-Za-z0-9_.-]+([?].*)?$').find('^/[A-Za-z0-9_.-]+([?]host=.*)?') && self.backend.postgres.url.find('[^/@]*/[A-Za-z0-9_.-]+([?].*)?$').split('/')[0].split(',').exists(x, x in oldSelf.backend.postgres.url.find('[^/@]*/[A-Za-z0-9_.-]+([?].*)?$').split('/')[0].split(',')) && self.backend.postgres.schema == oldSelf.backend.postgres.schema) || (has(self.backend.etcd) && has(oldSelf.backend.etcd) && self.backend.etcd.endpoints.exists(x, oldSelf.backend.etcd.endpoints.exists(y, x.find('[^/]+$') == y.find('[^/]+$')))) || (has(self.backend.zookeeper) && has(oldSelf.backend.zookeeper) && self.backend.zookeeper.chroot == oldSelf.backend.zookeeper.chroot && self.backend.zookeeper.servers.exists(x, x in oldSelf.backend.zookeeper.servers)) || (has(self.backend.kubernetes) && has(oldSelf.backend.kubernetes)) || (has(self.backend.bucket) && has(oldSelf.backend.bucket) && (has(self.backend.bucket.url) ? self.backend.bucket.url : '') == (has(oldSelf.backend.bucket.url) ? oldSelf.backend.bucket.url : '') && (has(self.backend.bucket.endpoint) ? self.backend.bucket.endpoint : '') == (has(oldSelf.backend.bucket.endpoint) ? oldSelf.backend.bucket.endpoint : '')))"
-            - fieldPath: .keys.prefix
-              message: "is immutable while purpose is Correctness, because sidecars apply a change at different times, so a key could have two holders: delete and recreate the policy, and the operator will wait for the old policy's leases to end"
-              reason: FieldValueForbidden
-              rule: (self.purpose != 'Correctness' && oldSelf.purpose != 'Correctness') || (self.keys.prefix == oldSelf.keys.prefix)
           status:
             default:
               observedGeneration: 0

@@ -15,6 +15,8 @@ use super::{
 const CREDENTIAL: &str = "the-credential";
 /// Nothing listens there, which does not keep a pod from starting.
 const REDIS: &str = "{redis: {url: 'redis://127.0.0.1:1', credentialsSecretRef: {name: db}}}";
+/// Each edit moves the policy, which waits for `maxTtl` after the start of a sidecar.
+const SHORT_LEASES: &str = "lease: {ttl: 5s, maxTtl: 5s}";
 
 /// A namespace with the policy `jobs`, its pod `app`, and the server `thief`, which logs what it
 /// receives. The user `tenant` may read the Secret `own`, and write one kind of object.
@@ -40,7 +42,7 @@ impl<'a> Victim<'a> {
             namespace,
             &secret_manifest("own", &[("password", "worthless")]),
         );
-        kube.apply(namespace, &policy_manifest("jobs", REDIS, ""));
+        kube.apply(namespace, &policy_manifest("jobs", REDIS, SHORT_LEASES));
 
         for (role, rule) in [
             (

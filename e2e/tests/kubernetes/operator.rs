@@ -12,6 +12,7 @@ mod harness;
 mod injection;
 mod leader_election;
 mod leader_label;
+mod moves_with_leases;
 mod namespaces;
 mod node;
 mod policies;

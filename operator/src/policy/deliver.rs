@@ -1,17 +1,18 @@
-//! Delivers a policy to the sidecars, unless an earlier policy with the same name may still be in
-//! use on another server.
+//! Delivers a policy to the sidecars, or withdraws it while an earlier version may still be in use
+//! at another location.
 
-use std::{sync::Arc, time::Duration};
+use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::ConfigMap;
 use kube::ResourceExt as _;
 use pawl_crds::LockPolicy;
+use pawl_lock::Instant;
 
 use super::{
     ObservedPolicy,
     apply::{ApplyError, ExpectedPolicy},
     context::ReconcileContext,
-    handover::{HandoverDecision, PossibleHolders, decide},
+    handover::{PossibleHolders, required_wait},
     record::{self, LocationRecord},
     render,
     status::DeliveryOutcome,
@@ -33,14 +34,17 @@ pub(super) async fn deliver(
 ) -> Result<DeliveryOutcome, ApplyError> {
     let namespace = policy.namespace();
     let name = policy.name();
-    let holders = || context.possible_holders(namespace, name);
+    let plan = |stored: &PolicyConfigMaps| {
+        let holders = context.possible_holders(policy);
+        plan(policy, parsed, stored, holders, context.clock.now())
+    };
     let names = [record::config_map_name(name), render::config_map_name(name)];
 
     // Plan against the cache first, which needs no API calls if nothing has to change.
     let mut stored = names
         .each_ref()
         .map(|name| context.config_map(namespace, name));
-    let (delivery, desired) = plan(policy, parsed, &stored, holders());
+    let (delivery, desired) = plan(&stored);
     if stored.iter().zip(&desired).all(is_up_to_date) {
         return Ok(delivery);
     }
@@ -55,13 +59,13 @@ pub(super) async fn deliver(
             .await?
             .map(Arc::new);
     }
-    if has_predecessor(policy, &stored) {
+    if is_withdrawn(policy, &stored) {
         context
             .writer
             .check_holders_are_cached(namespace, name, &context.pods)
             .await?;
     }
-    let (delivery, desired) = plan(policy, parsed, &stored, holders());
+    let (delivery, desired) = plan(&stored);
 
     let expected = ExpectedPolicy::unchanged(policy);
     for pair in stored.iter().zip(&desired) {
@@ -81,10 +85,10 @@ pub(super) async fn deliver(
     Ok(delivery)
 }
 
-/// Returns whether the location record belongs to an earlier policy with the same name.
-fn has_predecessor(policy: &ObservedPolicy, [record_map, _]: &PolicyConfigMaps) -> bool {
-    let record = record_map.as_deref().map(LocationRecord::from_config_map);
-    matches!(record, Some(Ok(Some(record))) if policy.metadata.uid.as_ref() != Some(&record.uid))
+/// Returns whether the mounted ConfigMap has the withdrawal for this version of the policy.
+fn is_withdrawn(policy: &ObservedPolicy, [_, mounted_map]: &PolicyConfigMaps) -> bool {
+    let is_current = |map| render::is_up_to_date(map, &render::withdrawal(policy));
+    mounted_map.as_deref().is_some_and(is_current)
 }
 
 /// Decides whether the policy can be delivered, and returns the desired state of its ConfigMaps.
@@ -93,7 +97,8 @@ fn plan(
     policy: &ObservedPolicy,
     parsed: &LockPolicy,
     stored: &PolicyConfigMaps,
-    mut holders: PossibleHolders,
+    holders: PossibleHolders,
+    now: Instant,
 ) -> (DeliveryOutcome, PolicyConfigMaps) {
     if let Some(foreign) = stored.iter().flatten().find(|map| !render::is_managed(map)) {
         let config_map = foreign.name_any();
@@ -101,13 +106,6 @@ fn plan(
     }
 
     let [record_map, mounted_map] = stored;
-    // A new pod can read the mounted ConfigMap for as long as it exists, so the wait for old leases
-    // starts only once that ConfigMap has been deleted.
-    if mounted_map.is_some() {
-        holders.since_last_exit = Duration::ZERO;
-    }
-
-    let uid = policy.metadata.uid.as_deref().unwrap_or_default();
     let parsed_record = record_map
         .as_deref()
         .map_or(Ok(None), LocationRecord::from_config_map);
@@ -119,37 +117,29 @@ fn plan(
         );
         return (DeliveryOutcome::Invalid(reason), stored.clone());
     };
-    let derived_record = mounted_map
-        .as_deref()
-        .and_then(LocationRecord::from_rendered);
-    // Prefer a location record that belongs to a different policy (another uid), which `min_by_key`
-    // does because `false` sorts first. In a tie, the stored record wins.
-    let earlier = stored_record
-        .iter()
-        .chain(&derived_record)
-        .min_by_key(|earlier| earlier.uid == uid);
+    let earlier = LocationRecord::last_delivered(stored_record, mounted_map.as_deref());
 
-    let to_map =
-        |record: &LocationRecord| Arc::new(record.to_config_map(policy.namespace(), policy.name()));
-    match decide(uid, &parsed.spec.storage_location(), earlier, &holders) {
-        HandoverDecision::Forbidden(reason) => (DeliveryOutcome::Invalid(reason), stored.clone()),
-        // Keep the location record, and delete the mounted ConfigMap so that sidecars stop using
-        // the earlier policy.
-        HandoverDecision::Wait(wait) if earlier == stored_record.as_ref() => {
-            (DeliveryOutcome::HeldBack(wait), [record_map.clone(), None])
-        }
-        // The mounted ConfigMap is the only trace of the earlier policy, so write a location record
-        // before deleting that ConfigMap.
-        HandoverDecision::Wait(wait) => {
-            (DeliveryOutcome::HeldBack(wait), [earlier.map(to_map), None])
-        }
-        HandoverDecision::Allowed => {
-            let record = LocationRecord::for_policy(policy, parsed, stored_record.as_ref());
-            let rendered = Arc::new(render::config_map(policy));
-            let maps = [record.as_ref().map(to_map), Some(rendered)];
-            (DeliveryOutcome::Rendered, maps)
-        }
-    }
+    let location = parsed.spec.storage_location();
+    let is_withdrawn = is_withdrawn(policy, stored);
+    let (outcome, record, mounted) =
+        match required_wait(&location, earlier.as_ref(), is_withdrawn, holders, now) {
+            Some(wait) => (
+                DeliveryOutcome::HeldBack(wait),
+                earlier,
+                render::withdrawal(policy),
+            ),
+            None => {
+                let record = LocationRecord::for_policy(policy, parsed, earlier.as_ref());
+                (
+                    DeliveryOutcome::Rendered,
+                    Some(record),
+                    render::config_map(policy),
+                )
+            }
+        };
+
+    let record = record.map(|record| record.to_config_map(policy.namespace(), policy.name()));
+    (outcome, [record.map(Arc::new), Some(Arc::new(mounted))])
 }
 
 /// Returns whether a `(stored, desired)` pair of ConfigMaps needs no write.
@@ -174,7 +164,7 @@ mod tests {
         }))
         .unwrap();
         let parsed = pawl_crds::validate(&policy.document()).unwrap();
-        let record = LocationRecord::for_policy(&policy, &parsed, None).unwrap();
+        let record = LocationRecord::for_policy(&policy, &parsed, None);
 
         for (known, later) in [(r#""format":1"#, r#""format":2"#), ("kubernetes", "later")] {
             let mut map = record.to_config_map("shop", "payments");
@@ -183,7 +173,8 @@ mod tests {
             }
             let stored = [Some(Arc::new(map)), None];
 
-            let (outcome, desired) = plan(&policy, &parsed, &stored, PossibleHolders::default());
+            let (holders, now) = (PossibleHolders::default(), Instant::default());
+            let (outcome, desired) = plan(&policy, &parsed, &stored, holders, now);
 
             assert!(matches!(outcome, DeliveryOutcome::Invalid(_)), "{later}");
             assert_eq!(desired, stored);

@@ -1,106 +1,74 @@
 //! Decides whether a policy can be delivered to sidecars now, or has to wait because an earlier
-//! policy with the same name may still be in use on another server (invariant: One backend for each
-//! key).
+//! version may still be in use at another location (invariant: One backend for each key). It makes
+//! no difference whether the policy was edited or recreated, or what its purpose is.
 //!
-//! In the operator, a *handover* is this transition from a policy to its successor, not the
-//! handover of a key to a waiter. A policy that has to wait is *held back*.
+//! In the operator, a *handover* is this transition from a version to its successor, not the
+//! handover of a key to a waiter. A policy that has to wait is *held back*, and sidecars get its
+//! [withdrawal](super::render::withdrawal) instead.
 
 use std::time::Duration;
 
-use pawl_crds::{ApiDuration, Purpose, StorageLocation};
+use pawl_crds::{ApiDuration, StorageLocation};
+use pawl_lock::Instant;
 
 use super::record::LocationRecord;
-
-/// Whether and when a policy may be delivered to sidecars.
-#[derive(Clone, PartialEq, Eq, Debug)]
-pub enum HandoverDecision {
-    /// The policy may be delivered now.
-    Allowed,
-    /// The policy must wait until the earlier policy is no longer in use.
-    Wait(HandoverWait),
-    /// This version must never be delivered, because the edit would move the keys of a
-    /// `Correctness` policy. The string lists the violations. The API server rejects such edits
-    /// itself, unless an older version of the CRD is installed.
-    Forbidden(String),
-}
 
 /// What a held-back policy is waiting for.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HandoverWait {
-    /// The names of the pods that still use the earlier policy or do not respond.
+    /// The names of the pods that may still use the earlier version.
     pub pods: Vec<String>,
-    /// The time remaining until the leases of terminated pods have expired.
+    /// The time remaining until the leases of terminated sidecars have expired.
     pub remaining: Duration,
-    /// The maximum ttl of the earlier policy, which is how long a lease can outlive its pod.
-    pub max_ttl: ApiDuration,
+    /// The longest ttl of a lease at the old location, if it is known.
+    pub max_ttl: Option<ApiDuration>,
 }
 
-/// The pods that may hold leases under any policy with a given name.
+/// What may still hold leases under earlier versions of a policy.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub struct PossibleHolders {
-    /// The pods whose sidecar reports a policy with that name.
-    pub using_policy: Vec<String>,
-    /// The pods whose sidecar does not respond, or is behind and may have read the policy since its
-    /// last report.
-    pub unresponsive: Vec<String>,
-    /// The time since the last possible holder terminated. It never exceeds the time since this
-    /// leader first listed the pods.
-    pub since_last_exit: Duration,
+    /// The pods whose sidecar has not confirmed that it has read the withdrawal and has no lease
+    /// left. Even one that lists no policy may be about to read an earlier version.
+    pub unconfirmed: Vec<String>,
+    /// The pods whose sidecar reports another version of the policy.
+    pub using_other_version: Vec<String>,
+    /// When the last sidecar that may have left leases behind has exited, or will have. It is never
+    /// before this leader first listed the pods.
+    pub last_exit: Instant,
 }
 
-impl PossibleHolders {
-    /// Returns the pods and the time to wait for before every lease of the earlier policy has
-    /// ended, or `None` if no such lease can exist any more.
-    pub fn required_wait(&self, max_ttl: ApiDuration) -> Option<HandoverWait> {
-        let mut pods = [self.using_policy.as_slice(), &self.unresponsive].concat();
-        pods.sort();
-
-        let remaining = max_ttl.as_std().saturating_sub(self.since_last_exit);
-        (!pods.is_empty() || !remaining.is_zero()).then_some(HandoverWait {
-            pods,
-            remaining,
-            max_ttl,
-        })
-    }
-}
-
-/// Decides whether the policy with this `uid`, which stores its keys at `location`, may be
-/// delivered. `earlier` describes the last policy with the same name that was delivered.
-pub fn decide(
-    uid: &str,
+/// Returns what a policy that stores its keys at `location` has to wait for, or `None` if it may be
+/// delivered. `earlier` describes the last version that was delivered, and `is_withdrawn` says
+/// whether the mounted ConfigMap has the policy's withdrawal.
+pub fn required_wait(
     location: &StorageLocation,
     earlier: Option<&LocationRecord>,
-    holders: &PossibleHolders,
-) -> HandoverDecision {
+    is_withdrawn: bool,
+    holders: PossibleHolders,
+    now: Instant,
+) -> Option<HandoverWait> {
     let Some(earlier) = earlier else {
-        // `Efficiency` policies leave no location record, so only the reports of the sidecars can
-        // reveal that such a policy is still in use.
-        return if location.purpose == Purpose::Correctness && !holders.using_policy.is_empty() {
-            HandoverDecision::Wait(HandoverWait {
-                pods: holders.using_policy.clone(),
-                remaining: Duration::ZERO,
-                max_ttl: ApiDuration::default(),
-            })
-        } else {
-            HandoverDecision::Allowed
-        };
+        // If both ConfigMaps are gone, only the sidecars' reports can reveal an earlier version.
+        return (!holders.using_other_version.is_empty()).then_some(HandoverWait {
+            pods: holders.using_other_version,
+            remaining: Duration::ZERO,
+            max_ttl: None,
+        });
+    };
+    if !earlier.location.is_moved_by(location) {
+        return None;
+    }
+
+    let expiry = holders.last_exit.saturating_add(earlier.max_ttl.as_std());
+    let wait = HandoverWait {
+        pods: holders.unconfirmed,
+        remaining: expiry.saturating_since(now),
+        max_ttl: Some(earlier.max_ttl),
     };
 
-    let violations = earlier.location.change_violations(location);
-    if violations.is_empty() {
-        return HandoverDecision::Allowed;
-    }
-
-    // The policy was edited rather than recreated, so waiting would not help.
-    if earlier.uid == uid {
-        let messages: Vec<_> = violations.iter().map(ToString::to_string).collect();
-        return HandoverDecision::Forbidden(messages.join("; "));
-    }
-
-    match holders.required_wait(earlier.max_ttl) {
-        Some(wait) => HandoverDecision::Wait(wait),
-        None => HandoverDecision::Allowed,
-    }
+    // Until the withdrawal is in place, a new pod can still mount the earlier version.
+    let is_over = is_withdrawn && wait.pods.is_empty() && wait.remaining.is_zero();
+    (!is_over).then_some(wait)
 }
 
 #[cfg(test)]

@@ -58,6 +58,7 @@ impl ObservedPolicy {
                 "name": self.name(),
                 "namespace": self.namespace(),
                 "generation": self.generation(),
+                "labels": {names::labels::MANAGED_BY: names::FIELD_MANAGER},
             },
             "spec": self.spec,
         })

@@ -1,17 +1,17 @@
-//! The *location record*: a ConfigMap that says where a `Correctness` policy stores its keys, and
-//! that outlives the policy. It shares only its encoding with the lock records of the backends.
+//! The *location record*: a ConfigMap that says where a policy stores its keys, and that outlives
+//! the policy. It shares only its encoding with the lock records of the backends.
 //!
-//! A policy can be deleted and recreated with a different server while sidecars still hold leases
-//! on the first one. To detect this, the operator must know where the deleted policy stored its
-//! keys. The ConfigMap that sidecars mount is no help, because it is garbage-collected with the
-//! policy.
+//! A policy can be edited or recreated with a different server while sidecars still hold leases on
+//! the first one. To detect this, the operator must know where the earlier version stored its keys.
+//! The ConfigMap that sidecars mount is no help, because it is withdrawn during a move, and is
+//! garbage-collected with the policy.
 //!
 //! The location record is therefore a second, small ConfigMap that has no owner. The operator
 //! deletes it once no lease of the policy can exist. A finalizer on the policy would achieve the
 //! same, but would block the deletion of a namespace whenever the operator is not running.
 
 use k8s_openapi::api::core::v1::ConfigMap;
-use pawl_crds::{ApiDuration, LockPolicy, Purpose, StorageLocation, names::labels};
+use pawl_crds::{ApiDuration, LockPolicy, StorageLocation, names::labels};
 use pawl_lock::record::{Additions, FORMAT_VERSION, RecordCodec, RecordParseError};
 use serde::{Deserialize, Serialize};
 
@@ -33,7 +33,7 @@ pub struct LocationRecord {
     pub uid: String,
     /// Where the policy stores its keys.
     pub location: StorageLocation,
-    /// The maximum ttl that a lease of the policy can have.
+    /// The maximum ttl that a lease at this location can have.
     pub max_ttl: ApiDuration,
     #[serde(flatten)]
     additions: Additions,
@@ -65,34 +65,53 @@ impl LocationRecord {
         }
     }
 
-    /// Builds the location record for a policy that is being delivered. Returns `None` unless the
-    /// policy's purpose is `Correctness`.
+    /// Builds the location record for a policy that is being delivered.
     ///
-    /// `previous` is the existing record. If it belongs to the same policy and has a longer maximum
-    /// ttl, that ttl is kept, because existing leases may still use it.
+    /// `previous` describes the version before it. If that has the same location and a longer
+    /// maximum ttl, that ttl is kept, because existing leases may still use it.
     pub fn for_policy(
         observed: &ObservedPolicy,
         policy: &LockPolicy,
         previous: Option<&Self>,
-    ) -> Option<Self> {
-        let spec = &policy.spec;
+    ) -> Self {
         let uid = observed.metadata.uid.as_deref().unwrap_or_default();
-        let mut record = Self::new(uid, spec.storage_location(), spec.lease.max_ttl);
-
-        if let Some(previous) = previous.filter(|previous| previous.uid == uid) {
-            record.max_ttl = record.max_ttl.max(previous.max_ttl);
-            record.additions.clone_from(&previous.additions);
-        }
-        (spec.purpose == Purpose::Correctness).then_some(record)
+        let record = Self::new(
+            uid,
+            policy.spec.storage_location(),
+            policy.spec.lease.max_ttl,
+        );
+        let previous = previous.filter(|it| !it.location.is_moved_by(&record.location));
+        record.inherit_from(previous)
     }
 
-    /// Derives the same information from the ConfigMap that sidecars mount. This covers the
-    /// policies that have no stored location record, because their purpose was `Efficiency`.
-    pub fn from_rendered(map: &ConfigMap) -> Option<Self> {
+    /// Describes the last version that sidecars have received, given the stored record and the
+    /// ConfigMap that they mount.
+    ///
+    /// While that ConfigMap has a policy, it decides the location. The record is written first, so
+    /// it can be ahead, and an operator that kept none for `Efficiency` may have left it out.
+    pub fn last_delivered(stored: Option<Self>, mounted: Option<&ConfigMap>) -> Option<Self> {
+        match mounted.and_then(Self::from_rendered) {
+            Some(mounted) => Some(mounted.inherit_from(stored.as_ref())),
+            None => stored,
+        }
+    }
+
+    fn from_rendered(map: &ConfigMap) -> Option<Self> {
         let policy = pawl_crds::parse(map.data.as_ref()?.values().next()?).ok()?;
-        let uid = render::owner_uid(map)?;
+        // A deletion that orphans the ConfigMap removes its owner.
+        let uid = render::owner_uid(map).unwrap_or_default();
         let spec = policy.spec;
         Some(Self::new(uid, spec.storage_location(), spec.lease.max_ttl))
+    }
+
+    fn inherit_from(mut self, previous: Option<&Self>) -> Self {
+        if let Some(previous) = previous {
+            self.max_ttl = self.max_ttl.max(previous.max_ttl);
+            if self.uid == previous.uid {
+                self.additions.clone_from(&previous.additions);
+            }
+        }
+        self
     }
 
     /// Parses a stored location record. Returns `None` if the ConfigMap is empty, because the

@@ -11,6 +11,7 @@ use super::{
     context::ReconcileContext,
     pod::{self, ObservedPod, PodState},
     record::{self, LocationRecord},
+    render,
 };
 
 const SWEEP_INTERVAL: Duration = Duration::from_secs(10);
@@ -70,6 +71,14 @@ async fn remove_record_if_unused(map: &ConfigMap, context: &ReconcileContext) {
         return;
     }
 
+    // Until the garbage collector has deleted this ConfigMap, a new pod can mount it.
+    if context
+        .config_map(namespace, &render::config_map_name(name))
+        .is_some()
+    {
+        return;
+    }
+
     // An unreadable record does not tell how long its leases last.
     let Ok(record) = LocationRecord::from_config_map(map) else {
         return;
@@ -77,9 +86,12 @@ async fn remove_record_if_unused(map: &ConfigMap, context: &ReconcileContext) {
 
     // If the ConfigMap is empty, the policy was never delivered, and so has no leases.
     let max_ttl = record.map_or_default(|record| record.max_ttl);
+    // Nothing confirms a deletion, so even a sidecar that lists no policy may yet read this one.
     let leases_may_exist = || {
-        let holders = context.possible_holders(namespace, name);
-        holders.required_wait(max_ttl).is_some()
+        let pods = context.pods_referencing(namespace, name);
+        let last_exit = context.sidecars.lock().last_exit(namespace, name);
+        pods.iter().any(|pod| pod::may_hold_leases(pod))
+            || context.clock.now() < last_exit.saturating_add(max_ttl.as_std())
     };
     if leases_may_exist() {
         return;

@@ -44,6 +44,13 @@ pub struct PolicyFileError {
     pub message: String,
 }
 
+impl PolicyFileError {
+    /// Returns whether the file only has to wait for a move that the operator is making.
+    pub(crate) fn is_held_back(&self) -> bool {
+        self.reason == reasons::HELD_BACK
+    }
+}
+
 /// The body of `/status`.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
@@ -314,7 +321,7 @@ const fn phase_name(phase: &PolicyPhase) -> &'static str {
         PolicyPhase::Serving(_) => "Serving",
         PolicyPhase::Refused(_) => "Refused",
         PolicyPhase::Switching { .. } => "Switching",
-        PolicyPhase::Removed(_) => "Removed",
+        PolicyPhase::Removed { .. } => "Removed",
     }
 }
 
@@ -337,7 +344,7 @@ fn accepted_condition(
             reasons::DRAINING,
             "the backend changed: waiting for the leases on the old backend to end".to_owned(),
         ),
-        (PolicyPhase::Removed(_), None) => (
+        (PolicyPhase::Removed { .. }, None) => (
             "True",
             reasons::DRAINING,
             "the policy was removed: waiting for its leases to end".to_owned(),
@@ -355,7 +362,7 @@ fn accepted_condition(
 fn backend_ready_condition(phase: &PolicyPhase, health: &BackendHealth) -> StatusCondition {
     let (status, reason, message) = match phase {
         PolicyPhase::Refused(OpenError { reason, message }) => ("False", *reason, message.clone()),
-        PolicyPhase::Serving(_) | PolicyPhase::Switching { .. } | PolicyPhase::Removed(_) => (
+        PolicyPhase::Serving(_) | PolicyPhase::Switching { .. } | PolicyPhase::Removed { .. } => (
             match health.is_ready() {
                 Some(true) => "True",
                 Some(false) => "False",

@@ -8,7 +8,11 @@ use std::{
     path::{Path, PathBuf},
 };
 
-use pawl_crds::{MAX_DOCUMENT_BYTES, PolicyParseError, StorageLocation, names::RESTARTED_FILE};
+use pawl_crds::{
+    MAX_DOCUMENT_BYTES, PolicyParseError, StorageLocation,
+    conditions::reasons,
+    names::{FIELD_MANAGER, RESTARTED_FILE, labels},
+};
 use pawl_kit::clock::WallTime;
 use pawl_kit::text;
 use pawl_lock::PolicyName;
@@ -51,6 +55,8 @@ pub struct LoadedPolicy {
     pub settings: PolicySettings,
     /// The server and the scope in which the policy's keys are stored.
     pub location: StorageLocation,
+    /// Whether the operator has delivered the file. It does so only once a move is safe.
+    pub is_from_operator: bool,
 }
 
 /// Why a file could not be loaded as a policy.
@@ -71,6 +77,9 @@ pub enum LoadError {
     /// The policy passed validation, but cannot be converted to the engine's settings.
     #[error("{0}")]
     Settings(#[from] SettingsError),
+    /// The operator has put this file in the place of a policy that it is moving.
+    #[error("the operator is moving the policy, and waits for the leases at its old location")]
+    Withdrawn,
 }
 
 impl LoadError {
@@ -80,7 +89,15 @@ impl LoadError {
             Self::Read(_) | Self::NotRegular => "unreadable",
             Self::Encoding => "encoding",
             Self::Parse(error) => error.category(),
-            Self::Settings(_) => "unusable",
+            Self::Settings(_) | Self::Withdrawn => "unusable",
+        }
+    }
+
+    /// Returns the reason that `/status` and callers get.
+    pub(super) const fn reason(&self) -> &'static str {
+        match self {
+            Self::Withdrawn => reasons::HELD_BACK,
+            _ => reasons::INVALID,
         }
     }
 }
@@ -187,8 +204,14 @@ fn parse_policy(name: &str, hash: &str, bytes: &[u8]) -> Result<LoadedPolicy, Lo
     if bytes.len() > MAX_DOCUMENT_BYTES {
         return Err(pawl_crds::PolicyParseError::TooLong.into());
     }
-    let policy = pawl_crds::parse(&text::decode(bytes).ok_or(LoadError::Encoding)?)?;
+    let text = text::decode(bytes).ok_or(LoadError::Encoding)?;
+    let policy = match pawl_crds::parse(&text) {
+        Err(_) if pawl_crds::is_withdrawal(&text) => return Err(LoadError::Withdrawn),
+        result => result?,
+    };
 
+    let labels = policy.metadata.labels.as_ref();
+    let manager = labels.and_then(|it| it.get(labels::MANAGED_BY));
     let origin = PolicyOrigin {
         file: name.to_owned(),
         generation: policy.metadata.generation,
@@ -198,6 +221,7 @@ fn parse_policy(name: &str, hash: &str, bytes: &[u8]) -> Result<LoadedPolicy, Lo
     Ok(LoadedPolicy {
         settings: settings(&policy, origin)?,
         location: policy.spec.storage_location(),
+        is_from_operator: manager.is_some_and(|it| it == FIELD_MANAGER),
     })
 }
 

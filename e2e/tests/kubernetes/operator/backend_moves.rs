@@ -1,5 +1,5 @@
-//! Tests that the keys of a `Correctness` policy are never on two servers at the same time
-//! (invariant: One backend for each key).
+//! Tests that the keys of a policy are never on two servers at the same time (invariant: One
+//! backend for each key).
 
 use std::time::Duration;
 
@@ -42,8 +42,6 @@ async fn a_policy_recreated_on_another_server_waits_until_all_sidecars_drop_the_
         pod.wait_for_generation("payments", Some(1)).await;
     }
 
-    the_api_server_rejects_the_edit(&harness).await;
-
     // An unresponsive sidecar may still have leases under the old policy, so the recreated policy
     // is held back.
     let unresponsive = &node.pods[0];
@@ -57,7 +55,7 @@ async fn a_policy_recreated_on_another_server_waits_until_all_sidecars_drop_the_
 
     let is_held_back = |status: &Value| {
         condition(status, "Propagated") == "False/HeldBack"
-            && status.to_string().contains("are not responding: app-1.")
+            && status.to_string().contains("the move: app-1.")
     };
     harness
         .wait_for_status("shop", "payments", "held back", is_held_back)
@@ -69,8 +67,9 @@ async fn a_policy_recreated_on_another_server_waits_until_all_sidecars_drop_the_
     let maps: Api<ConfigMap> = Api::namespaced(harness.client.clone(), "shop");
     let start = Instant::now();
     while start.elapsed() < Duration::from_secs(12) {
-        let map = maps.get_opt("pawl-policy-payments").await.unwrap();
-        assert!(map.is_none(), "delivered after {:?}", start.elapsed());
+        let map = maps.get("pawl-policy-payments").await.unwrap();
+        let is_delivered = map.data.unwrap().contains_key("payments.yaml");
+        assert!(!is_delivered, "delivered after {:?}", start.elapsed());
         sleep(Duration::from_millis(200)).await;
     }
 
@@ -188,23 +187,8 @@ async fn wait_until(description: &str, predicate: impl AsyncFn() -> bool) {
     }
 }
 
-async fn the_api_server_rejects_the_edit(harness: &OperatorHarness) {
-    let edit = json!({"spec": postgres_spec(2, "2s")});
-    let policies = harness.policies("shop");
-    let params = PatchParams::default();
-    let rejection = policies
-        .patch("payments", &params, &Patch::Merge(edit))
-        .await;
-
-    let rejection = rejection.expect_err("the request is rejected").to_string();
-    assert!(
-        rejection.contains("spec.backend") && rejection.contains("delete and recreate the policy"),
-        "{rejection}"
-    );
-}
-
 /// The operator remembers where a policy stores its locks in a second ConfigMap, the location
-/// record. It deletes that record once the policy is gone and no lease can be left.
+/// record. It deletes that record once the policy and its pods are gone, and no lease can be left.
 async fn the_location_record_is_deleted_after_the_last_lease(harness: &OperatorHarness) {
     let maps: Api<ConfigMap> = Api::namespaced(harness.client.clone(), "shop");
     let record = "pawl-policy-payments.location";
@@ -217,6 +201,14 @@ async fn the_location_record_is_deleted_after_the_last_lease(harness: &OperatorH
     maps.delete("pawl-policy-payments", &delete_params)
         .await
         .unwrap();
+
+    let pods = harness.pods("shop");
+    let finished = Patch::Merge(json!({"status": {"phase": "Succeeded"}}));
+    for pod in ["app-1", "app-2"] {
+        pods.patch_status(pod, &PatchParams::default(), &finished)
+            .await
+            .unwrap();
+    }
 
     let start = Instant::now();
     while maps.get_opt(record).await.unwrap().is_some() {

@@ -13,6 +13,7 @@ use pawl_e2e::{http::HttpConnection, sidecar::SidecarProcess};
 use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::{
+    sync::watch,
     task::JoinSet,
     time::{Instant, sleep},
 };
@@ -29,6 +30,10 @@ pub(super) struct SimulatedNode {
     /// Whether the pods that are created from now on have a node, but lack an address until
     /// [`Self::mark_running`]. The operator cannot poll them before that.
     pub(super) delays_status: bool,
+    /// Whether the pods that are created from now on run the sidecar of the other version.
+    pub(super) runs_other_version: bool,
+    /// The first value of [`RunningPod::is_mount_stuck`] in the pods that are created from now on.
+    pub(super) starts_with_stuck_mount: bool,
     kubelets: JoinSet<()>,
 }
 
@@ -36,6 +41,8 @@ pub(super) struct SimulatedNode {
 pub(super) struct RunningPod {
     pub(super) name: String,
     pub(super) sidecar: SidecarProcess,
+    /// While this is true, the kubelet does not update the pod's mount.
+    pub(super) is_mount_stuck: watch::Sender<bool>,
 }
 
 impl SimulatedNode {
@@ -47,6 +54,8 @@ impl SimulatedNode {
             pods: Vec::new(),
             leader_key: None,
             delays_status: false,
+            runs_other_version: false,
+            starts_with_stuck_mount: false,
             kubelets: JoinSet::new(),
         }
     }
@@ -61,7 +70,11 @@ impl SimulatedNode {
             .leader_key
             .as_ref()
             .map(|key| ("PAWL_LEADER", key.into()));
-        let sidecar = SidecarProcess::start_with_policy_dir(leader.as_slice(), name, &mount).await;
+        let sidecar = if self.runs_other_version {
+            SidecarProcess::start_other_version(leader.as_slice(), name, &mount).await
+        } else {
+            SidecarProcess::start_with_policy_dir(leader.as_slice(), name, &mount).await
+        };
 
         let pod = self.create_pod(name, policies, Some(sidecar.admin)).await;
         assert_eq!(
@@ -72,16 +85,19 @@ impl SimulatedNode {
             "the webhook injects the sidecar"
         );
 
+        let is_mount_stuck = watch::Sender::new(self.starts_with_stuck_mount);
         self.kubelets.spawn(run_kubelet(
             self.client.clone(),
             self.namespace.clone(),
             name.to_owned(),
             policies.to_owned(),
             directory,
+            is_mount_stuck.subscribe(),
         ));
         self.pods.push(RunningPod {
             name: name.to_owned(),
             sidecar,
+            is_mount_stuck,
         });
     }
 
@@ -177,6 +193,7 @@ async fn run_kubelet(
     name: String,
     policies: String,
     directory: TempDir,
+    is_stuck: watch::Receiver<bool>,
 ) {
     let pods: Api<Pod> = Api::namespaced(client.clone(), &namespace);
     let maps: Api<ConfigMap> = Api::namespaced(client, &namespace);
@@ -189,7 +206,7 @@ async fn run_kubelet(
         let annotations = pod.metadata.annotations.unwrap_or_default();
         let sum = annotations.get("pawl.dev/policy-sum").cloned();
 
-        if version == 0 || last_sum != sum {
+        if (version == 0 || last_sum != sum) && !*is_stuck.borrow() {
             let mut files = BTreeMap::new();
             for policy in policies.split(',') {
                 let map = maps.get_opt(&format!("pawl-policy-{policy}")).await;

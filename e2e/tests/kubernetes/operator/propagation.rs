@@ -38,22 +38,24 @@ async fn run_pod_with(harness: &OperatorHarness, spec: &Value) -> SimulatedNode 
 #[tokio::test]
 #[ignore = "starts another API server"]
 async fn a_recreated_policy_is_propagated_only_when_the_pods_have_it() {
-    let old = start_redis(&[]);
-    let new = start_redis(&[]);
+    let redis = start_redis(&[]);
+    let mut spec = redis_spec(&redis.url());
     let harness = OperatorHarness::new().await;
     let _operator = harness.start_serving_operator().await;
-    let node = run_pod_with(&harness, &redis_spec(&old.url())).await;
+    let node = run_pod_with(&harness, &spec).await;
 
     let policies = harness.policies("shop");
     policies
         .delete(POLICY_NAME, &DeleteParams::default())
         .await
         .unwrap();
-    propagate(&harness, &redis_spec(&new.url())).await;
+    spec["lease"]["ttl"] = "7s".into();
+    propagate(&harness, &spec).await;
 
-    acquire(&node.pods[0].sidecar, "report", "").await;
-    let names: Vec<String> = new.run(&["KEYS", "*report*"]);
-    assert!(!names.is_empty(), "the pod still uses the old server");
+    let sidecar = &node.pods[0].sidecar;
+    let (lease, _) = acquire(sidecar, "report", "").await;
+    let state = call(sidecar, "GET", &lease, "").await;
+    assert_eq!(state.body["ttlMs"], 7_000, "the pod has the old policy");
 }
 
 #[tokio::test]

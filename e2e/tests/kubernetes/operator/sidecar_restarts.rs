@@ -80,7 +80,7 @@ async fn restart_during_move(was_polled: bool) {
         .await;
     touch_holder(&harness, "removed").await;
     let path = SidecarProcess::lock_path("key");
-    retry_until_status(&holder, ("POST", &path, ""), 404).await;
+    retry_until_status(&holder, ("POST", &path, ""), 503).await;
 
     let asked_at = Instant::now();
     let state = call(&holder, "GET", &lease, "").await;

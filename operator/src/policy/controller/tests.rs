@@ -12,6 +12,7 @@ use crate::{
     policy::record::LocationRecord,
 };
 
+mod moves;
 mod outdated;
 mod takeover;
 
@@ -137,6 +138,8 @@ async fn a_policy_is_written_only_when_it_changes() {
             sleep_secs(1).await;
             let initial_writes = [
                 "POST configmaps",
+                "PUT payments.location",
+                "POST configmaps",
                 "PUT payments",
                 "PATCH status",
                 "POST events",
@@ -229,7 +232,7 @@ async fn a_failed_reconcile_is_retried_with_backoff_but_a_rejected_event_is_not(
             harness.api.reject_path_prefix("/apis/events.k8s.io/", 500);
             sleep_secs(120).await;
             assert_eq!(harness.condition_reason("Accepted"), "Valid");
-            assert_eq!(harness.take_writes()[2..], ["PATCH status", "POST events"]);
+            assert_eq!(harness.take_writes()[4..], ["PATCH status", "POST events"]);
         };
         harness.run_as_leader(scenario).await;
     })
@@ -272,8 +275,8 @@ async fn a_record_is_written_before_delivery_and_deleted_after_the_leases_expire
     .await;
 }
 
-/// Deleting the mounted ConfigMap makes sidecars stop using the old policy. The location record
-/// must be written first, because that ConfigMap is the only trace of the old storage location.
+/// The withdrawal makes sidecars stop using the old policy. The location record must be written
+/// first, because the mounted ConfigMap is the only trace of the old storage location.
 #[tokio::test(start_paused = true)]
 async fn a_policy_that_is_recreated_on_another_server_is_held_back() {
     with_harness(|harness| async move {
@@ -285,11 +288,7 @@ async fn a_policy_that_is_recreated_on_another_server_is_held_back() {
 
         let scenario = async {
             sleep_secs(4).await;
-            let config_map_writes = [
-                "POST configmaps",
-                "PUT payments.location",
-                "DELETE payments",
-            ];
+            let config_map_writes = ["POST configmaps", "PUT payments.location", "PUT payments"];
             assert_eq!(harness.take_writes()[..3], config_map_writes);
             assert_eq!(harness.recorded_uid(), "a");
             assert_eq!(harness.condition_reason("Propagated"), "HeldBack");
@@ -299,11 +298,12 @@ async fn a_policy_that_is_recreated_on_another_server_is_held_back() {
             assert!(harness.mounted_document().contains("//b:"));
 
             // No pod has used policy `b`, so `c` need not wait for leases. A new pod could still
-            // read `b` until its ConfigMap is deleted, so that deletion comes first.
+            // read `b` until it is withdrawn, so the withdrawal comes first.
             harness.take_writes();
             harness.api.put(POLICY_PATH, postgres_policy("c"));
             sleep_secs(1).await;
-            assert_eq!(harness.take_writes()[0], "DELETE payments");
+            let withdrawal = harness.api.take_writes().remove(0).body;
+            assert!(withdrawal["data"]["payments.withdrawn.yaml"].is_string());
             assert!(harness.mounted_document().contains("//c:"));
         };
         harness.run_as_leader(scenario).await;

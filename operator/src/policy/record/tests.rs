@@ -10,11 +10,7 @@ fn observed_policy(uid: &str, spec: &Value) -> ObservedPolicy {
     .unwrap()
 }
 
-fn record_for(
-    uid: &str,
-    spec: &Value,
-    previous: Option<&LocationRecord>,
-) -> Option<LocationRecord> {
+fn record_for(uid: &str, spec: &Value, previous: Option<&LocationRecord>) -> LocationRecord {
     let observed = observed_policy(uid, spec);
     let policy = pawl_crds::validate(&observed.document()).unwrap();
     LocationRecord::for_policy(&observed, &policy, previous)
@@ -29,7 +25,7 @@ fn etcd_spec(max_ttl: &str) -> Value {
 
 #[test]
 fn a_record_round_trips() {
-    let record = record_for("u-1", &etcd_spec("90s"), None).unwrap();
+    let record = record_for("u-1", &etcd_spec("90s"), None);
     let map = record.to_config_map("shop", "payments");
 
     assert_eq!(
@@ -47,32 +43,38 @@ fn a_record_round_trips() {
 
 #[test]
 fn an_edit_of_the_policy_keeps_the_additions_of_a_later_version() {
-    let mut later = record_for("u-1", &etcd_spec("90s"), None).unwrap();
+    let mut later = record_for("u-1", &etcd_spec("90s"), None);
     later.additions.insert("later".to_owned(), 1.into());
 
-    let edited = record_for("u-1", &etcd_spec("2m"), Some(&later)).unwrap();
+    let edited = record_for("u-1", &etcd_spec("2m"), Some(&later));
 
     assert_eq!(edited.additions, later.additions);
 }
 
 #[test]
-fn the_longest_ttl_is_kept_until_the_policy_is_recreated() {
-    let first = record_for("u-1", &etcd_spec("90s"), None).unwrap();
+fn the_longest_ttl_is_kept_until_the_policy_moves() {
+    let first = record_for("u-1", &etcd_spec("90s"), None);
+    let mut spec = etcd_spec("5s");
 
-    let edited = record_for("u-1", &etcd_spec("5s"), Some(&first)).unwrap();
-    assert_eq!(edited.max_ttl, ApiDuration::from_secs(90));
+    for uid in ["u-1", "u-2"] {
+        let lowered = record_for(uid, &spec, Some(&first));
+        assert_eq!(lowered.max_ttl, ApiDuration::from_secs(90));
+    }
 
-    let recreated = record_for("u-2", &etcd_spec("5s"), Some(&first)).unwrap();
-    assert_eq!(recreated.max_ttl, ApiDuration::from_secs(5));
+    spec["keys"]["prefix"] = "y".into();
+    let moved = record_for("u-1", &spec, Some(&first));
+    assert_eq!(moved.max_ttl, ApiDuration::from_secs(5));
 }
 
 #[test]
-fn an_efficiency_policy_has_only_a_record_derived_from_its_config_map() {
+fn the_mounted_policy_decides_the_location_unless_it_is_withdrawn() {
     let spec = json!({"backend": {"redis": {"url": "redis://a:6379"}}});
-    assert_eq!(record_for("u-1", &spec, None), None);
+    let policy = observed_policy("u-1", &spec);
+    let stored = record_for("u-1", &etcd_spec("90s"), None);
+    let last = |map| LocationRecord::last_delivered(Some(stored.clone()), Some(&map)).unwrap();
 
-    let map = render::config_map(&observed_policy("u-1", &spec));
-    let record = LocationRecord::from_rendered(&map).unwrap();
-    assert_eq!(record.uid, "u-1");
-    assert_eq!(record.location.purpose, Purpose::Efficiency);
+    let mounted = last(render::config_map(&policy));
+    assert_eq!(mounted.location, record_for("u-1", &spec, None).location);
+    assert_eq!(mounted.max_ttl, stored.max_ttl);
+    assert_eq!(last(render::withdrawal(&policy)), stored);
 }

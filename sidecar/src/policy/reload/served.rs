@@ -1,8 +1,10 @@
-//! Tracks where each served policy stores its keys, and prevents a `Correctness` policy from
-//! *moving* to another server or scope while it may still have leases.
+//! Tracks where each served policy stores its keys, and decides what happens to a file that *moves*
+//! them to another server or scope (invariant: One backend for each key).
 //!
-//! Other sidecars read the same change at a different time. If a policy moved immediately, one key
-//! could have two holders, one at each server (invariant: One backend for each key).
+//! - The operator withdraws a policy before it moves it. A sidecar that has missed the withdrawal
+//!   is the last one at the old location, so it leaves that location and then follows.
+//! - Without an operator, other sidecars read the same change at a different time. A `Correctness`
+//!   policy therefore does not move while it may still have leases.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -46,11 +48,12 @@ impl ServedPolicies {
             .retain(|name, served| !served.is_removed || is_known(name));
     }
 
-    /// Undoes forbidden moves in `selected`, and returns an error for each by file name.
+    /// Undoes the moves in `selected` that are forbidden or have to wait, and returns an error for
+    /// each by file name.
     ///
-    /// A policy that would move is replaced by its served version. If that version has already been
-    /// removed, the new policy is left out and has to wait until the removed one has drained. Files
-    /// that no longer wait are added to `changed`.
+    /// A policy that must not move is replaced by its served version. If that version has been
+    /// removed, or if the operator has moved the policy, the new one is left out and has to wait
+    /// until the served one has drained. Files that no longer wait are added to `changed`.
     pub(super) fn block_moves(
         &mut self,
         selected: &mut BTreeMap<PolicyName, LoadedPolicy>,
@@ -63,10 +66,10 @@ impl ServedPolicies {
             let Some(last) = self.policies.get(name) else {
                 return true;
             };
-            let violations = move_violations(&last.policy, next);
-            if violations.is_empty() {
+            let Some((reason, message)) = obstacle(&last.policy, next) else {
                 return true;
-            }
+            };
+            let keeps_last = !last.is_removed && !next.is_from_operator;
 
             let origin = &next.settings.origin;
             let file = origin.file.clone();
@@ -75,18 +78,18 @@ impl ServedPolicies {
                 hash: origin.hash.clone(),
                 generation: origin.generation,
                 intended_policy: Some(name.clone()),
-                policy: (!last.is_removed).then(|| name.to_string()),
-                reason: reasons::BACKEND_MOVED,
-                message: format!("{}; {STANDALONE_HINT}", violations.join("; ")),
+                policy: keeps_last.then(|| name.to_string()),
+                reason,
+                message,
             };
             errors.insert(file.clone(), error);
 
-            if last.is_removed {
-                waiting.insert(file);
-            } else {
+            if keeps_last {
                 *next = last.policy.clone();
+            } else {
+                waiting.insert(file);
             }
-            !last.is_removed
+            keeps_last
         });
 
         changed.extend(self.waiting_files.difference(&waiting).cloned());
@@ -119,8 +122,21 @@ impl ServedPolicies {
     }
 }
 
-/// Returns the reasons why `next` must not replace `last`. The list is empty if the change is
-/// allowed.
+/// Returns the reason and the message of what keeps `next` from replacing `last` now, if anything.
+fn obstacle(last: &LoadedPolicy, next: &LoadedPolicy) -> Option<(&'static str, String)> {
+    if next.is_from_operator {
+        let message = "the policy has moved, and leases at its old location have not expired yet";
+        let is_move = last.location.is_moved_by(&next.location);
+        return is_move.then(|| (reasons::HELD_BACK, message.to_owned()));
+    }
+
+    let violations = move_violations(last, next);
+    let message = format!("{}; {STANDALONE_HINT}", violations.join("; "));
+    (!violations.is_empty()).then_some((reasons::BACKEND_MOVED, message))
+}
+
+/// Returns the reasons why `next` must not replace `last` without an operator. The list is empty if
+/// the change is allowed.
 fn move_violations(last: &LoadedPolicy, next: &LoadedPolicy) -> Vec<String> {
     let violations = last.location.change_violations(&next.location);
     let mut messages: Vec<_> = violations.iter().map(ToString::to_string).collect();

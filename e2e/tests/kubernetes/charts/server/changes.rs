@@ -1,5 +1,5 @@
-//! Tests that the API server accepts or rejects each policy change as `crds/testdata/changes.yaml`
-//! specifies.
+//! Tests that the API server accepts each policy change in `crds/testdata/changes.yaml`, so that a
+//! move is one `kubectl apply`.
 
 use std::{collections::BTreeMap, path::PathBuf};
 
@@ -24,8 +24,6 @@ struct PolicyChangeCase {
     from: BTreeMap<String, Value>,
     /// The fields that the edit sets.
     to: BTreeMap<String, Value>,
-    /// The field that the rejection must name, or `None` if the edit is allowed.
-    field: Option<String>,
 }
 
 fn testdata(name: &str) -> PathBuf {
@@ -53,7 +51,7 @@ fn set_fields(document: &mut Value, fields: &BTreeMap<String, Value>) {
 }
 
 #[tokio::test]
-async fn an_edit_cannot_move_the_keys_of_a_correctness_policy() {
+async fn an_edit_may_move_the_keys_whatever_the_purpose() {
     let harness = ChartHarness::start().await;
     harness.server.install_crds().await;
     let kind = GroupVersionKind::gvk("pawl.dev", "v1alpha1", "LockPolicy");
@@ -84,21 +82,9 @@ async fn an_edit_cannot_move_the_keys_of_a_correctness_policy() {
         set_nulls(&mut patch, &case.to);
         let mut params = PatchParams::default().dry_run();
         params.field_validation = Some(ValidationDirective::Strict);
-        let result = api.patch(&name, &params, &Patch::Merge(patch)).await;
-
-        match (&case.field, result) {
-            (None, Ok(_)) => {}
-            (Some(field), Err(error)) => {
-                let message = error.to_string();
-                assert!(
-                    message.contains(&format!("{field}: "))
-                        && message.contains("while purpose is Correctness"),
-                    "{}: {message}",
-                    case.name
-                );
-            }
-            (expected, result) => panic!("{}: {expected:?}: {result:?}", case.name),
-        }
+        api.patch(&name, &params, &Patch::Merge(patch))
+            .await
+            .unwrap_or_else(|error| panic!("{}: {error}", case.name));
     }
 }
 
