@@ -18,6 +18,7 @@ pub mod packets;
 pub mod pgbouncer;
 mod ports;
 pub mod postgres;
+mod preload;
 mod process;
 pub mod prometheus;
 pub mod proxy;

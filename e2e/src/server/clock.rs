@@ -1,13 +1,14 @@
 //! A wall clock that a test can shift for a single server.
 
-use std::{ffi::OsString, path::PathBuf, process::Command};
+use std::{ffi::OsString, path::PathBuf};
 
 use tempfile::TempDir;
 
+use super::preload;
+
 /// A wall clock that a test can shift.
 ///
-/// The server preloads a small library that overrides the C library's time functions. The library
-/// is compiled with `cc`, which Rust already needs for linking.
+/// The server preloads a small library that overrides the C library's time functions.
 pub struct ShiftedClock {
     dir: TempDir,
 }
@@ -21,18 +22,8 @@ impl ShiftedClock {
         let dir = TempDir::with_prefix("pawl-clock-").expect("the directory can be created");
         let clock = Self { dir };
 
-        let source = clock.path("clock_shift.c");
-        std::fs::write(&source, include_str!("clock_shift.c")).expect("the directory is writable");
-        let output = Command::new("cc")
-            .args(["-shared", "-fPIC", "-O1", "-o"])
-            .args([clock.path("clock_shift.so"), source])
-            .output()
-            .unwrap_or_else(|error| panic!("failed to run cc ({error}): apt-get install gcc"));
-        assert!(
-            output.status.success(),
-            "{}",
-            String::from_utf8_lossy(&output.stderr)
-        );
+        let library = preload::compile(include_str!("clock_shift.c"));
+        std::fs::write(clock.path("clock_shift.so"), library).expect("the directory is writable");
 
         clock.set_offset(0);
         clock

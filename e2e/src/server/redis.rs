@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use super::{
     ChildProcess, ProgramSpec,
     certs::{CertificateAuthority, TlsIdentity},
-    free_port,
+    free_port, preload,
 };
 
 /// The server binary: Debian's `redis-server`, unless `PAWL_REDIS_SERVER` names another one, such
@@ -29,12 +29,19 @@ pub(super) static PROGRAM: LazyLock<ProgramSpec> = LazyLock::new(|| ProgramSpec 
     install_command: "apt-get install redis-server",
 });
 
+/// The library that makes a server look old.
+static EARLY_START: LazyLock<Vec<u8>> =
+    LazyLock::new(|| preload::compile(include_str!("early_start.c")));
+
 /// How long a server may take to start responding.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Options for starting a server.
 #[derive(Clone, Default)]
 pub struct RedisOptions {
+    /// Whether the server reports its true uptime, so that its first use has a recovery pause.
+    /// Otherwise it seems to have run for two hours, until it is restarted. That needs Linux.
+    pub is_new: bool,
     /// Whether to persist data in an append-only file that is synced after every command.
     pub appendonly: bool,
     /// Enables TLS on a second port. Holds the CA certificate for verifying clients (`None` if they
@@ -75,7 +82,7 @@ impl RedisServer {
                 options: Arc::clone(&options),
                 process: Mutex::new(None),
             };
-            if server.launch() {
+            if server.launch(&server.first_environment()) {
                 return server;
             }
 
@@ -86,6 +93,14 @@ impl RedisServer {
         }
 
         panic!("redis-server failed to start");
+    }
+
+    /// Starts a server with the default options, except that it reports its true uptime.
+    pub fn start_new() -> Self {
+        Self::start(RedisOptions {
+            is_new: true,
+            ..RedisOptions::default()
+        })
     }
 
     /// The plaintext port on 127.0.0.1.
@@ -137,7 +152,7 @@ impl RedisServer {
     /// If the server fails to start.
     pub fn restart(&self) {
         assert!(
-            self.launch(),
+            self.launch(&self.options.environment),
             "redis-server failed to restart: {}",
             self.log()
         );
@@ -202,8 +217,27 @@ impl RedisServer {
         redis::Client::open(self.url())?.get_connection_with_timeout(Duration::from_secs(5))
     }
 
+    /// Returns the environment of the server's first start.
+    fn first_environment(&self) -> Vec<(&'static str, OsString)> {
+        let mut environment = self.options.environment.clone();
+        if self.options.is_new || !cfg!(target_os = "linux") {
+            return environment;
+        }
+
+        let library = self.dir.path().join("early_start.so");
+        std::fs::write(&library, &*EARLY_START).expect("the directory is writable");
+
+        // The first library that defines a function wins.
+        let mut libraries = library.into_os_string();
+        for (_, other) in environment.extract_if(.., |(name, _)| *name == "LD_PRELOAD") {
+            libraries.extend([":".into(), other]);
+        }
+        environment.push(("LD_PRELOAD", libraries));
+        environment
+    }
+
     /// Starts the process and waits until it responds. Returns `false` if it exits instead.
-    fn launch(&self) -> bool {
+    fn launch(&self, environment: &[(&str, OsString)]) -> bool {
         let dir = self.dir.path();
         let config = dir.join("redis.conf");
         // Keep an existing file. A Sentinel may have rewritten it, and the server must keep its
@@ -213,7 +247,6 @@ impl RedisServer {
                 .expect("the directory is writable");
         }
 
-        let environment = &self.options.environment;
         let process = ChildProcess::start(*PROGRAM, [&config], environment, None, &dir.join("log"));
 
         let start = Instant::now();

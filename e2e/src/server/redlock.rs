@@ -4,7 +4,7 @@ use std::{thread::sleep, time::Duration};
 
 use tokio::time::Instant;
 
-use super::redis::{RedisOptions, RedisServer};
+use super::redis::RedisServer;
 
 /// How long to wait for the servers' uptime to become long enough.
 const UPTIME_TIMEOUT: Duration = Duration::from_secs(30);
@@ -21,11 +21,7 @@ impl RedisNodes {
     /// # Panics
     /// If a server fails to start.
     pub fn start(count: usize) -> Self {
-        let nodes = Self(
-            (0..count)
-                .map(|_| RedisServer::start(RedisOptions::default()))
-                .collect(),
-        );
+        let nodes = Self((0..count).map(|_| RedisServer::start_new()).collect());
         nodes.wait_until_eligible();
         nodes
     }

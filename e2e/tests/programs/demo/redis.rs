@@ -149,7 +149,7 @@ async fn a_redlock_without_a_majority_is_reported_within_a_second() {
     let dir = tempfile::tempdir().unwrap();
     let mut nodes = Vec::new();
     for _ in 0..5 {
-        nodes.push(RedisServer::start(RedisOptions::default()));
+        nodes.push(RedisServer::start_new());
     }
     let urls: Vec<String> = nodes.iter().map(RedisServer::url).collect();
     let options = ["--use-redis-lock", "--redis-url", &urls.join(",")];

@@ -143,7 +143,7 @@ async fn a_replaced_etcd_is_a_recovery_pause() {
 
 #[tokio::test]
 async fn restarted_redlock_nodes_are_a_recovery_pause() {
-    let nodes = [(); 3].map(|()| start_redis(&[]));
+    let nodes = [(); 3].map(|()| RedisServer::start_new());
     let sidecar = SidecarProcess::start(&redlock_spec(nodes.iter().map(RedisServer::url))).await;
     expect_recovery_pause(&sidecar).await;
 }

@@ -138,7 +138,7 @@ async fn misconfigured_server_problems() -> String {
 /// Renders the problem caused by Redlock nodes that have just started. They do not count towards
 /// the quorum until `maxTtl` has passed, which is five minutes here.
 async fn recovering_backend_problem() -> String {
-    let nodes = [(); 3].map(|()| start_redis(&[]));
+    let nodes = [(); 3].map(|()| RedisServer::start_new());
     let urls: Vec<_> = nodes
         .iter()
         .map(|node| json!({ "url": node.url() }))

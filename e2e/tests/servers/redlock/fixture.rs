@@ -8,10 +8,7 @@ use pawl_backends::{
 };
 use pawl_e2e::{
     harness::{AcquireRequestExt as _, BackendHandle, acquire_request, ttl},
-    server::{
-        clock::ShiftedClock,
-        redis::{RedisOptions, RedisServer},
-    },
+    server::redis::{RedisOptions, RedisServer},
 };
 use pawl_kit::clock::Clock;
 use pawl_lock::{Namespace, PolicyName, backend::AcquireRequest, lease::QueueOrder};
@@ -56,20 +53,9 @@ pub(super) async fn open_backend_at(urls: Vec<String>, max_ttl: Duration) -> Bac
     .await
 }
 
-/// Starts three nodes that count at once, even with the default `maxTtl`. They report a long
-/// uptime, because their clock is behind while they start.
-pub(super) fn start_old_nodes() -> ([RedisServer; 3], ShiftedClock) {
-    let clock = ShiftedClock::new();
-    clock.set_offset(-120);
-    let nodes = [(); 3].map(|()| {
-        RedisServer::start(RedisOptions {
-            environment: clock.environment(),
-            ..RedisOptions::default()
-        })
-    });
-
-    clock.set_offset(0);
-    (nodes, clock)
+/// Starts three nodes that count at once, even with the default `maxTtl`.
+pub(super) fn start_old_nodes() -> [RedisServer; 3] {
+    [(); 3].map(|()| RedisServer::start(RedisOptions::default()))
 }
 
 /// Returns the spec of a policy with default settings.

@@ -15,13 +15,13 @@ const RESTART_PAUSE: Duration = Duration::from_secs(65);
 
 #[tokio::test]
 async fn backup_and_password() {
-    let (nodes, _clock) = start_old_nodes();
+    let nodes = start_old_nodes();
     back_up_and_rotate_password("redlock", default_spec(&nodes), &nodes).await;
 }
 
 #[tokio::test]
 async fn replaced_node() {
-    let (nodes, _clock) = start_old_nodes();
+    let nodes = start_old_nodes();
     let scenario = Maintenance::start(&default_spec(&nodes)).await;
 
     nodes[0].kill();
@@ -33,7 +33,7 @@ async fn replaced_node() {
 
 /// Restarts each node without its data, with `pause` between two nodes.
 async fn restart_all(pause: Duration) -> MaintenanceReport {
-    let (nodes, _clock) = start_old_nodes();
+    let nodes = start_old_nodes();
     let scenario = Maintenance::start(&default_spec(&nodes)).await;
 
     restart(&nodes[0], "NOSAVE").await;

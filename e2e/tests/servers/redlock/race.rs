@@ -6,9 +6,7 @@ use crate::scenarios::race::{assert_a_pause_loses_nothing, assert_race_passes};
 
 #[test]
 fn it_passes_on_five_nodes() {
-    let nodes: Vec<_> = (0..5)
-        .map(|_| RedisServer::start(RedisOptions::default()))
-        .collect();
+    let nodes: Vec<_> = (0..5).map(|_| RedisServer::start_new()).collect();
     let urls: Vec<String> = nodes.iter().map(RedisServer::url).collect();
     assert_race_passes(&format!("redlock:{}", urls.join(",")), "redlock");
 }

@@ -69,7 +69,7 @@ async fn wait_until_stored(node: &RedisServer, part: &str) {
 /// One pod is close to two nodes, and wins. The third node has voted for a closer pod by then.
 #[tokio::test]
 async fn contended_leases_survive_the_loss_of_a_node() {
-    let (nodes, _clock) = start_old_nodes();
+    let nodes = start_old_nodes();
     let mut proxies = Vec::new();
     let mut sidecars = Vec::new();
     for delays_ms in [[0, 0, 20], [60, 60, 0], [60, 60, 0]] {
@@ -184,7 +184,7 @@ async fn a_copy_has_the_mode_state_and_token_of_its_hold() {
 
 #[tokio::test]
 async fn a_restarted_node_extends_a_hold_but_does_not_vote_on_its_token() {
-    let (nodes, _clock) = start_old_nodes();
+    let nodes = start_old_nodes();
     let urls = nodes.iter().map(RedisServer::url).collect();
     let mut a = open_backend_at(urls, Duration::from_secs(90)).await;
     a.start_background_task();
