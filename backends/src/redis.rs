@@ -35,11 +35,13 @@
 //!   many replicas have confirmed it (`WAIT`). `WAIT` blocks the commands behind it, so acquires
 //!   use a separate connection. An unconfirmed grant has an unknown outcome. A failover can still
 //!   lose a hold, but the window is smaller.
+//! * **Recovery:** after a restart, a failover or a flush, nothing is granted until the holds that
+//!   the server may have lost have expired. `redis/recovery.rs` describes that pause.
 //!
 //! # Limits
-//! The safety class is `BestEffort`. A failover, a restart without an append-only file, or a jump
-//! of the server's clock can end a hold early, and the key may then be granted to a second holder.
-//! Fencing at the resource makes that harmless. See `docs/backends/redis.md`.
+//! The safety class is `BestEffort`. A former primary that keeps running, a loss of data that no
+//! sidecar can detect, or a jump of the server's clock can give a key a second holder. Fencing at
+//! the resource makes that harmless. See `docs/backends/redis.md`.
 //!
 //! [`QueueOrder::Fifo`]: pawl_lock::lease::QueueOrder::Fifo
 
@@ -63,12 +65,14 @@ use super::{
     sink::{EventSink, EventSubscription},
 };
 use calls::{NO_PROPOSED_TOKEN, ScriptClient, ServerRole, hint_channel};
+use cluster::ClusterMember;
 pub use cluster::RedisClusterBackend;
 pub use config::{InvalidUrlError, RedisConfig, SentinelConfig};
 use connection::{
     CallResult, ChannelSubscription, RedisConnection, RedisConnectionManager, RedisEndpoint,
     ServerAddress, ServerKind, SubscriptionEvent,
 };
+use recovery::RecoveryPause;
 use renewals::RenewalBatcher;
 use repeated::RepeatedAttempts;
 use visits::AddressVisits;
@@ -80,6 +84,7 @@ pub mod connection;
 pub mod errors;
 mod hash_slot;
 pub mod health;
+mod recovery;
 mod renewals;
 mod repeated;
 pub mod reply;
@@ -99,6 +104,7 @@ pub struct RedisBackend {
     /// blocked behind their `WAIT`. `None` if no confirmation is required.
     grant_manager: Option<RedisConnectionManager>,
     confirmation: ReplicaConfirmation,
+    recovery: Arc<RecoveryPause>,
     renewals: RenewalBatcher,
     repeated_attempts: RepeatedAttempts,
     sink: Arc<EventSink>,
@@ -148,7 +154,7 @@ impl RedisBackend {
         scope: Scope,
         sidecar_id: u64,
     ) -> Result<Self, InvalidUrlError> {
-        Self::build(config, scope, sidecar_id, ServerKind::Standalone)
+        Self::build(config, scope, sidecar_id, None)
     }
 
     /// Like [`Self::new`], but for one node of a cluster.
@@ -156,21 +162,27 @@ impl RedisBackend {
         config: RedisConfig,
         scope: Scope,
         sidecar_id: u64,
+        member: ClusterMember,
     ) -> Result<Self, InvalidUrlError> {
-        Self::build(config, scope, sidecar_id, ServerKind::ClusterNode)
+        Self::build(config, scope, sidecar_id, Some(member))
     }
 
     fn build(
         config: RedisConfig,
         scope: Scope,
         sidecar_id: u64,
-        kind: ServerKind,
+        member: Option<ClusterMember>,
     ) -> Result<Self, InvalidUrlError> {
+        let is_clustered = member.is_some();
+        let (kind, role) = if is_clustered {
+            (ServerKind::ClusterNode, ServerRole::ClusterNode)
+        } else {
+            (ServerKind::Standalone, ServerRole::Standalone)
+        };
         let endpoint = RedisEndpoint {
             kind,
             ..config.endpoint()?
         };
-        let is_clustered = kind == ServerKind::ClusterNode;
         let must_confirm = config.wait_replicas > 0;
 
         let sink: Arc<EventSink> = Arc::default();
@@ -198,17 +210,9 @@ impl RedisBackend {
 
         let grant_manager =
             must_confirm.then(|| RedisConnectionManager::new(endpoint.clone(), None));
-        let role = if is_clustered {
-            ServerRole::ClusterNode
-        } else {
-            ServerRole::Standalone
-        };
-        let scripts = Arc::new(ScriptClient::new(
-            &scope,
-            sidecar_id,
-            config.keep_tokens,
-            role,
-        ));
+        let scripts = ScriptClient::new(&scope, sidecar_id, config.keep_tokens, role);
+        let scripts = Arc::new(scripts.with_recovery_pause(config.recovery_pause));
+        let recovery = Arc::new(RecoveryPause::new(&config, Arc::clone(&scripts), member));
         let manager = RedisConnectionManager::new(endpoint, Some(subscription));
         let confirmation = ReplicaConfirmation {
             replicas: config.wait_replicas,
@@ -219,6 +223,7 @@ impl RedisBackend {
             renewals: RenewalBatcher::new(
                 manager.clone(),
                 Arc::clone(&scripts),
+                Arc::clone(&recovery),
                 confirmation,
                 is_clustered,
             ),
@@ -227,6 +232,7 @@ impl RedisBackend {
             manager,
             grant_manager,
             confirmation,
+            recovery,
             repeated_attempts: RepeatedAttempts::default(),
             sink,
             config,
@@ -248,6 +254,32 @@ impl RedisBackend {
             )),
             _ => Ok(()),
         }
+    }
+
+    /// Fails unless a connection may be used to acquire a hold with this ttl.
+    async fn prepare_grant(
+        &self,
+        connection: &RedisConnection,
+        ttl: Ttl,
+    ) -> Result<(), BackendError> {
+        self.visits.detector.check()?;
+        self.check_eviction(connection)?;
+        self.recovery.prepare(connection, ttl.as_duration()).await
+    }
+
+    /// Completes a script's response to an acquire, and waits for the replicas if it is a grant.
+    async fn finish_acquire(
+        &self,
+        connection: &Arc<RedisConnection>,
+        request: &AcquireRequest,
+        response: AcquireResponse,
+    ) -> Result<AcquireResponse, BackendError> {
+        let response = self.recovery.resolve(connection, request, response).await?;
+        if let AcquireResponse::Granted(_) = response {
+            self.confirm_grant(connection, request.ttl.as_duration())
+                .await?;
+        }
+        Ok(response)
     }
 
     /// Abandons an attempt whose call was sent twice, if it was refused and not queued. Otherwise
@@ -328,13 +360,15 @@ impl RedisBackend {
         let server = connection.server_info();
 
         if let Some(grant_manager) = &self.grant_manager {
-            grant_manager
-                .connection()
-                .await?
-                .set_server_info(Arc::clone(&server));
+            let grant_connection = grant_manager.connection().await?;
+            grant_connection.set_server_info(Arc::clone(&server));
+            // This only saves its next acquire a check.
+            drop(self.recovery.check(&grant_connection, Duration::ZERO).await);
         }
 
-        Ok(health::server_findings(&server, &self.config))
+        let mut findings = health::server_findings(&server, &self.config);
+        findings.extend(self.recovery.finding(&connection).await?);
+        Ok(findings)
     }
 
     /// Checks that the server accepts every command that locks need. Returns findings if hints are
@@ -377,20 +411,15 @@ impl Backend for RedisBackend {
     }
 
     async fn acquire(&self, request: &AcquireRequest) -> Result<AcquireResponse, BackendError> {
-        self.visits.detector.check()?;
         self.record_ttl(request.ttl);
 
         let call = self.manager_for_grants().call(|connection| async move {
-            self.check_eviction(&connection)?;
+            self.prepare_grant(&connection, request.ttl).await?;
             let acquired = self
                 .scripts
                 .acquire(&connection, request, NO_PROPOSED_TOKEN)
                 .await?;
-            if let AcquireResponse::Granted(_) = acquired {
-                self.confirm_grant(&connection, request.ttl.as_duration())
-                    .await?;
-            }
-            Ok(acquired)
+            self.finish_acquire(&connection, request, acquired).await
         });
         let CallResult {
             response,
@@ -438,18 +467,17 @@ impl Backend for RedisBackend {
         // Release the hold and try the next attempt in the same script.
         self.record_ttl(next.ttl);
         let call = self.manager_for_grants().call(|connection| async move {
-            if self.check_eviction(&connection).is_err() || self.visits.detector.is_refusing() {
+            if self.prepare_grant(&connection, next.ttl).await.is_err() {
                 // Release the hold anyway. The next attempt gets the error when it calls `acquire`.
                 return self.scripts.release(&connection, request).await;
             }
 
-            let released = self
+            let mut released = self
                 .scripts
                 .release_and_acquire(&connection, request, Some(next), NO_PROPOSED_TOKEN)
                 .await?;
-            if let Some(AcquireResponse::Granted(_)) = released.next {
-                self.confirm_grant(&connection, next.ttl.as_duration())
-                    .await?;
+            if let Some(acquired) = released.next {
+                released.next = Some(self.finish_acquire(&connection, next, acquired).await?);
             }
             Ok(released)
         });
@@ -477,9 +505,15 @@ impl Backend for RedisBackend {
     }
 
     async fn inspect(&self, key: &Key) -> Result<KeyInspection, BackendError> {
-        let call = self
-            .manager
-            .call(|connection| async move { self.scripts.inspect(&connection, key).await });
+        let call = self.manager.call(|connection| async move {
+            let mut inspection = self.scripts.inspect(&connection, key).await?;
+            if inspection.is_recovering {
+                // A check fails on a replica, which can still be inspected.
+                let pause_left = self.recovery.pause_left(&connection, Duration::ZERO).await;
+                inspection.is_recovering = pause_left.is_ok_and(|left| !left.is_zero());
+            }
+            Ok(inspection)
+        });
         Ok(call.await?.response)
     }
 
@@ -515,6 +549,10 @@ impl Backend for RedisBackend {
         Ok(findings)
     }
 
+    fn set_ttls(&self, ttl: Ttl, _: Ttl) {
+        self.recovery.set_policy_ttl(ttl);
+    }
+
     fn disconnect(&self) -> bool {
         self.manager.disconnect();
         self.manager_for_grants().disconnect();
@@ -530,8 +568,10 @@ impl Backend for RedisBackend {
             let _subscription = subscription;
 
             let managers: Vec<_> = self.managers().collect();
-            let maintain_all =
-                futures::future::join_all(managers.iter().map(|manager| manager.maintain()));
+            let maintain_all = futures::future::join(
+                futures::future::join_all(managers.iter().map(|manager| manager.maintain())),
+                self.recovery.watch(&self.manager),
+            );
 
             match &self.manager.endpoint().address {
                 ServerAddress::SentinelPrimary(sentinels) => {

@@ -98,7 +98,8 @@ class Redis(Server):
     def __init__(self):
         super().__init__()
         self._socket = self.directory / "redis.sock"
-        self.backend = {"redis": {"url": f"unix://{self._socket}"}}
+        # The scenarios lock at once, also after they have made the server forget its locks.
+        self.backend = {"redis": {"url": f"unix://{self._socket}", "recoveryPause": "Disabled"}}
 
     def start(self):
         require(shutil.which("redis-server"), "redis-server is missing; run `make needs`")

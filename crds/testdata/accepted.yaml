@@ -17,6 +17,7 @@
 - {name: another database at a socket, base: redis, set: {spec.backend.redis.url: "unix:///run/redis.sock?db=3"}}
 - {name: shortest memory of tokens, base: redis, set: {spec.backend.redis.keepTokens: 120m}}
 - {name: longest memory of tokens, base: redlock, set: {spec.backend.redlock.keepTokens: 720h}}
+- {name: no recovery pause, base: redis, set: {spec.backend.redis.recoveryPause: Disabled}}
 - {name: most replicas, base: redis, set: {spec.backend.redis.waitReplicas: 5, spec.backend.redis.eviction: Allow}}
 - {name: tls on a cluster, base: redis-cluster, set: {spec.backend.redis.tls: {}}}
 - {name: database behind sentinel, base: redis-sentinel, set: {spec.backend.redis.sentinel.database: 99999}}

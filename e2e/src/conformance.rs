@@ -62,6 +62,9 @@ pub trait TestServer: Send + Sync + 'static {
         true
     }
 
+    /// Called before a case that has the server to itself, and may inject faults.
+    fn prepare_for_faults(&self) {}
+
     /// Pauses the server's process (SIGSTOP). Called only if [`ServerCapabilities::can_pause`] is
     /// set.
     fn pause(&self) {}
@@ -126,7 +129,11 @@ where
 {
     let server = match *sharing {
         ServerSharing::Shared(shared) => Arc::clone(shared.get_or_init(start)),
-        ServerSharing::Dedicated => start(),
+        ServerSharing::Dedicated => {
+            let server = start();
+            server.prepare_for_faults();
+            server
+        }
     };
 
     let runtime = tokio::runtime::Builder::new_current_thread()

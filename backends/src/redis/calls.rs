@@ -16,10 +16,11 @@ use super::{
     TOMBSTONE_MARGIN,
     connection::{RedisConnection, ScriptInvocation},
     hash_slot,
+    recovery::CheckedRecord,
     reply::{self, ProbeReport},
     scripts::{
-        ABANDON, ACQUIRE, CHANGE_MARK, INSPECT, PROBE, RAISE_TOKEN, READ_MARK, RELEASE,
-        RELEASE_WITH_MIN_HOLD, RENEW, REPAIR, Script, UNDO_GRANT,
+        ABANDON, ACQUIRE, CHANGE_MARK, CHECK_RECOVERY, INSPECT, PROBE, RAISE_TOKEN, READ_MARK,
+        RELEASE, RELEASE_WITH_MIN_HOLD, RENEW, REPAIR, Script, UNDO_GRANT,
     },
 };
 use crate::Scope;
@@ -31,6 +32,9 @@ const MARK_SUFFIX: &str = ":d";
 
 /// The suffix of the scope's floors, which are named like a Redis key of [`PROBE_KEY`].
 const FLOORS_SUFFIX: &str = ":f";
+
+/// The suffix of a recovery record, which is named like a Redis key of a lock with a number as key.
+const RECOVERY_SUFFIX: &str = ":r";
 
 /// The suffixes of the Redis keys that every lock script receives as `KEYS`.
 const LOCK_SUFFIXES: [&str; 2] = [HEAD_SUFFIX, ENTRIES_SUFFIX];
@@ -51,6 +55,8 @@ pub(crate) struct ScriptClient {
     /// How long a head that no floor covers is kept after its last use, in milliseconds.
     keep_tokens_millis: u64,
     role: ServerRole,
+    /// Whether scripts grant only with the consent of the recovery record.
+    has_recovery_pause: bool,
 }
 
 /// How a server takes part in granting locks.
@@ -103,6 +109,15 @@ impl ScriptClient {
             channel: format!("{sidecar_id:016x}"),
             keep_tokens_millis: millis(keep_tokens),
             role,
+            has_recovery_pause: false,
+        }
+    }
+
+    /// Sets whether scripts keep the [recovery pause](super::recovery).
+    pub(super) fn with_recovery_pause(self, has_recovery_pause: bool) -> Self {
+        Self {
+            has_recovery_pause,
+            ..self
         }
     }
 
@@ -132,8 +147,60 @@ impl ScriptClient {
     /// Starts an invocation with the Redis keys of the given locks and of the floors, and with
     /// `keep_tokens`, which is the first argument of all lock scripts.
     fn invocation(&self, script: &'static Script, keys: &[&str]) -> ScriptInvocation {
+        let mut invocation = self.declare_keys(script, keys, None);
+        invocation.arg(self.keep_tokens_millis);
+        invocation
+    }
+
+    /// Like [`Self::invocation`] for one lock, and a script that includes `scripts/pause.lua`.
+    fn pausable_invocation(
+        &self,
+        script: &'static Script,
+        key: &Key,
+        connection: &RedisConnection,
+    ) -> ScriptInvocation {
+        if !self.has_recovery_pause {
+            return self.invocation(script, &[key.as_str()]);
+        }
+
+        let record = connection.checked_record.load();
+        let record = record.as_deref();
+        let epoch = record.map_or(0, CheckedRecord::epoch_id);
+        let name = record.map(|record| record.name.as_str());
+
+        // In a Cluster, the declared keys must share a hash slot.
+        let declared = name.filter(|_| self.role == ServerRole::Standalone);
+        let mut invocation = self.declare_keys(script, &[key.as_str()], declared);
+        let (keep_tokens, name) = (self.keep_tokens_millis, name.unwrap_or_default());
+        invocation.arg(format_args!("{keep_tokens} {epoch} {name}"));
+        invocation
+    }
+
+    /// Returns the Redis key of the recovery record with this number.
+    pub(super) fn recovery_record(&self, number: u32) -> String {
+        self.redis_key(&number.to_string(), RECOVERY_SUFFIX)
+            .to_string()
+    }
+
+    /// Starts the invocation that checks the recovery record with this number.
+    pub(super) fn recovery_invocation(&self, number: u32) -> ScriptInvocation {
+        let mut invocation = ScriptInvocation::new(&CHECK_RECOVERY, 1);
+        invocation.arg(self.recovery_record(number));
+        invocation.arg(self.keep_tokens_millis);
+        invocation
+    }
+
+    /// Starts an invocation with the Redis keys of the given locks, `record`, and the floors.
+    fn declare_keys(
+        &self,
+        script: &'static Script,
+        keys: &[&str],
+        record: Option<&str>,
+    ) -> ScriptInvocation {
         let has_floors = self.role == ServerRole::Standalone;
-        let key_count = keys.len() * LOCK_SUFFIXES.len() + usize::from(has_floors);
+        let key_count = keys.len() * LOCK_SUFFIXES.len()
+            + usize::from(record.is_some())
+            + usize::from(has_floors);
 
         let mut invocation = ScriptInvocation::new(script, key_count);
         for key in keys {
@@ -141,11 +208,13 @@ impl ScriptClient {
                 invocation.arg(self.redis_key(key, suffix));
             }
         }
+        if let Some(record) = record {
+            invocation.arg(record);
+        }
         if has_floors {
             invocation.arg(self.redis_key(PROBE_KEY, FLOORS_SUFFIX));
         }
 
-        invocation.arg(self.keep_tokens_millis);
         invocation
     }
 
@@ -196,7 +265,7 @@ impl ScriptClient {
         request: &AcquireRequest,
         proposed_token: Option<u64>,
     ) -> Result<AcquireResponse, BackendError> {
-        let mut script = self.invocation(&ACQUIRE, &[request.key.as_str()]);
+        let mut script = self.pausable_invocation(&ACQUIRE, &request.key, connection);
         self.add_attempt_args(&mut script, request, proposed_token);
         reply::decode(&connection.invoke(&script).await?, reply::parse_acquire)
     }
@@ -267,7 +336,7 @@ impl ScriptClient {
         next: Option<&AcquireRequest>,
         proposed_token: Option<u64>,
     ) -> Result<ReleaseResponse, BackendError> {
-        let mut script = self.invocation(&RELEASE, &[request.key.as_str()]);
+        let mut script = self.pausable_invocation(&RELEASE, &request.key, connection);
         script.arg(request.hold);
         script.arg(self.grant_token(request.token));
         if let Some(next) = next {
@@ -392,7 +461,7 @@ impl ScriptClient {
         connection: &RedisConnection,
         request: &AbandonRequest,
     ) -> Result<AbandonResponse, BackendError> {
-        let mut script = self.invocation(&ABANDON, &[request.key.as_str()]);
+        let mut script = self.pausable_invocation(&ABANDON, &request.key, connection);
         let lifetime = millis(request.ttl.as_duration() + TOMBSTONE_MARGIN);
         script.arg(request.hold).arg(lifetime);
         reply::decode(&connection.invoke(&script).await?, reply::parse_abandon)
@@ -403,7 +472,7 @@ impl ScriptClient {
         connection: &RedisConnection,
         key: &Key,
     ) -> Result<KeyInspection, BackendError> {
-        let script = self.invocation(&INSPECT, &[key.as_str()]);
+        let script = self.pausable_invocation(&INSPECT, key, connection);
         reply::decode(&connection.invoke(&script).await?, reply::parse_inspection)
     }
 
@@ -448,7 +517,7 @@ mod tests {
             let scope = Scope::for_policy(&team, &PolicyName::try_new("p").unwrap());
             let scripts = ScriptClient::new(&scope, 0, Duration::ZERO, ServerRole::Standalone);
             let names = |key| {
-                [HEAD_SUFFIX, ENTRIES_SUFFIX, MARK_SUFFIX, FLOORS_SUFFIX]
+                [HEAD_SUFFIX, ENTRIES_SUFFIX, MARK_SUFFIX, FLOORS_SUFFIX, RECOVERY_SUFFIX]
                     .map(|suffix| scripts.redis_key(key, suffix).to_string())
             };
 

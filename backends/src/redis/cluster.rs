@@ -27,7 +27,7 @@ use futures::{
 };
 use parking_lot::Mutex;
 use pawl_lock::{
-    Backend, BackendError, Key, Occurrence,
+    Backend, BackendError, Key, Occurrence, Ttl,
     backend::{
         AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendProfile,
         CallOutcome, ErrorCategory, EventHandler, Finding, KeyInspection, ReleaseRequest,
@@ -44,6 +44,7 @@ use super::{
     InvalidUrlError, RedisBackend, RedisConfig,
     calls::{PROBE_KEY, ScriptClient, ServerRole},
     connection::{RedisConnectionManager, RedisEndpoint, ServerKind},
+    recovery::RecoveryMemory,
 };
 use crate::Scope;
 use errors::{
@@ -51,9 +52,11 @@ use errors::{
     unfinished_migration_error,
 };
 use map::{HashSlotMap, parse_slot_ranges};
+pub(super) use member::ClusterMember;
 
 mod errors;
 mod map;
+mod member;
 
 /// How long a call is retried while its hash slot moves to another node.
 const MAX_RETRY_TIME: Duration = Duration::from_secs(1);
@@ -79,6 +82,7 @@ pub struct RedisClusterBackend {
     /// Only used to compute the hash slots of keys. Each node has its own client for calls.
     scripts: ScriptClient,
     map: Mutex<HashSlotMap<Arc<RedisBackend>>>,
+    recovery_memory: Arc<RecoveryMemory>,
     /// When the slot map was last refreshed, and the result. The mutex is held during a refresh.
     last_refresh: AsyncMutex<Option<(Instant, Result<(), BackendError>)>>,
     /// Notified when the slot map changes.
@@ -106,6 +110,7 @@ impl RedisClusterBackend {
                 config.keep_tokens,
                 ServerRole::ClusterNode,
             ),
+            recovery_memory: Arc::new(RecoveryMemory::new(config.ttl)),
             config,
             seeds: nodes,
             scope,
@@ -148,6 +153,10 @@ impl RedisClusterBackend {
             self.node_config(address),
             self.scope.clone(),
             self.sidecar_id,
+            ClusterMember {
+                address: address.to_owned(),
+                memory: Arc::clone(&self.recovery_memory),
+            },
         );
         node.map(Arc::new).map_err(|error| {
             BackendError::new(
@@ -441,6 +450,10 @@ impl Backend for RedisClusterBackend {
         }
 
         Ok(findings)
+    }
+
+    fn set_ttls(&self, ttl: Ttl, _: Ttl) {
+        self.recovery_memory.set_policy_ttl(ttl);
     }
 
     fn disconnect(&self) -> bool {

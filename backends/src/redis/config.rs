@@ -2,6 +2,8 @@
 
 use std::{sync::Arc, time::Duration};
 
+use pawl_lock::Ttl;
+
 use super::connection::{
     CredentialsSource, RedisEndpoint, SentinelClient, ServerAddress, ServerKind, TlsSource,
 };
@@ -30,6 +32,11 @@ pub struct RedisConfig {
     /// Whether to grant locks even though the server may evict them (`maxmemory-policy` other than
     /// `noeviction`).
     pub allow_eviction: bool,
+    /// Whether to grant nothing after a restart, a failover or a flush, until the holds that the
+    /// server may have lost have expired.
+    pub recovery_pause: bool,
+    /// The policy's `lease.ttl`, which is the shortest recovery pause.
+    pub ttl: Ttl,
     /// How long a key's last token is kept after the key's last use, if no floor covers it. Tokens
     /// keep increasing even if the server's clock is set back by this much. The hold is stored
     /// together with the token, so the value must be longer than any ttl plus its lock delay.
@@ -80,6 +87,8 @@ impl RedisConfig {
             wait_replicas: 0,
             replica_timeout: Duration::from_millis(500),
             allow_eviction: false,
+            recovery_pause: true,
+            ttl: Ttl::nearest(Duration::from_secs(10)),
             keep_tokens: Duration::from_hours(24),
             connect_timeout: Duration::from_secs(2),
         }

@@ -11,6 +11,7 @@ use super::{
     ReplicaConfirmation,
     calls::{NO_PROPOSED_TOKEN, ScriptClient},
     connection::{RedisConnection, RedisConnectionManager},
+    recovery::RecoveryPause,
     reply, unconfirmed_error,
 };
 use crate::batcher::{self, Batcher};
@@ -30,6 +31,7 @@ pub(super) struct RenewalBatcher {
 struct RenewalSender {
     manager: RedisConnectionManager,
     scripts: Arc<ScriptClient>,
+    recovery: Arc<RecoveryPause>,
     confirmation: ReplicaConfirmation,
 }
 
@@ -39,6 +41,7 @@ impl RenewalBatcher {
     pub(super) fn new(
         manager: RedisConnectionManager,
         scripts: Arc<ScriptClient>,
+        recovery: Arc<RecoveryPause>,
         confirmation: ReplicaConfirmation,
         is_clustered: bool,
     ) -> Self {
@@ -47,6 +50,7 @@ impl RenewalBatcher {
             sender: Arc::new(RenewalSender {
                 manager,
                 scripts,
+                recovery,
                 confirmation,
             }),
         }
@@ -106,20 +110,28 @@ impl RenewalSender {
         connection: &Arc<RedisConnection>,
         requests: &[RenewRequest],
     ) -> Result<Vec<Option<RenewResponse>>, BackendError> {
+        let ttls = || requests.iter().map(|request| request.ttl.as_duration());
+        let longest_ttl = ttls().max().unwrap_or(Duration::ZERO);
+
+        // A check that fails must not cost a hold.
+        drop(self.recovery.prepare(connection, longest_ttl).await);
         let renewed = self
             .scripts
             .renew_batch(connection, requests, NO_PROPOSED_TOKEN)
             .await?;
 
+        // After a flush, a new sidecar may have created a record without a pause.
+        if renewed.contains(&Some(RenewResponse::NotOwner)) {
+            drop(Box::pin(self.recovery.check(connection, longest_ttl)).await);
+        }
+
         let is_extended = |renewed: &Option<RenewResponse>| {
             matches!(renewed, Some(RenewResponse::Extended { .. }))
         };
         if renewed.iter().any(is_extended) {
-            let shortest_ttl = requests
-                .iter()
-                .map(|request| request.ttl.as_duration())
-                .min();
-            let shortest_ttl = shortest_ttl.unwrap_or(Duration::ZERO);
+            self.recovery.record_hold(connection, longest_ttl);
+
+            let shortest_ttl = ttls().min().unwrap_or(Duration::ZERO);
             if !self
                 .confirmation
                 .wait_for_replicas(connection, shortest_ttl)

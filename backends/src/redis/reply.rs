@@ -48,12 +48,12 @@ pub(super) fn unexpected_reply() -> BackendError {
 }
 
 /// Splits a string into its first `N - 1` fields and the remainder. Missing fields are empty.
-fn split_fields<const N: usize>(text: &str) -> [&str; N] {
+pub(super) fn split_fields<const N: usize>(text: &str) -> [&str; N] {
     let mut fields = text.splitn(N, ' ');
     std::array::from_fn(|_| fields.next().unwrap_or_default())
 }
 
-fn parse_millis(field: &str) -> Option<Duration> {
+pub(super) fn parse_millis(field: &str) -> Option<Duration> {
     field.parse().ok().map(Duration::from_millis)
 }
 
@@ -124,6 +124,7 @@ fn parse_busy(text: &str) -> Option<BusyInfo> {
         ("hold", Some(holder)) => holder.reason,
         ("delay", None) => BusyReason::LockDelay,
         ("queue", None) => BusyReason::Reserved,
+        ("recovering", None) => BusyReason::Recovering,
         // Only this attempt is shut out, and a new one may succeed at once.
         ("abandoned", None) => BusyReason::Contended,
         _ => return None,
@@ -186,14 +187,17 @@ pub fn parse_raise(text: &str) -> Option<Option<BackendToken>> {
     }
 }
 
-/// Parses the line `WAITERS [LOST_FOR]`, followed by one line for each holder.
+/// Parses the line `WAITERS [LOST_FOR]`, followed by one line for each holder. The line
+/// `recovering` may come first.
 pub fn parse_inspection(text: &str) -> Option<KeyInspection> {
-    let mut lines = text.lines();
+    let mut lines = text.lines().peekable();
+    let is_recovering = lines.next_if_eq(&"recovering").is_some();
     let [waiters, lost_for] = split_fields(lines.next()?);
     Some(KeyInspection {
         waiters: waiters.parse().ok()?,
         lost_for: parse_millis(lost_for),
         holders: lines.filter_map(parse_holder).collect(),
+        is_recovering,
         ..KeyInspection::default()
     })
 }

@@ -5,6 +5,9 @@
 //! `probe`). The scripts that act on an existing hold or attempt, such as `release`, `renew` and
 //! `abandon`, have the `allow-oom` flag and still run, so a full server does not cause the loss of
 //! a held lock. A release that includes the next attempt needs no more memory than it frees.
+//!
+//! The scripts with `scripts/pause.lua` have the `allow-cross-slot-keys` flag, to read the recovery
+//! record of a Cluster's node. They write only in the hash slot of their lock.
 
 use std::sync::LazyLock;
 
@@ -42,9 +45,10 @@ macro_rules! script {
 
 /// Tries to acquire a hold, and queues the attempt if it is refused and wants to wait.
 pub static ACQUIRE: LazyLock<Script> = script!(
-    "#!lua\n",
+    "#!lua flags=allow-cross-slot-keys\n",
     include_str!("scripts/prelude.lua"),
     include_str!("scripts/clock.lua"),
+    include_str!("scripts/pause.lua"),
     include_str!("scripts/acquire_free.lua"),
     include_str!("scripts/common.lua"),
     include_str!("scripts/queue.lua"),
@@ -53,10 +57,11 @@ pub static ACQUIRE: LazyLock<Script> = script!(
 
 /// Releases a hold, and optionally tries the next attempt in the same step.
 pub static RELEASE: LazyLock<Script> = script!(
-    "#!lua flags=allow-oom\n",
+    "#!lua flags=allow-oom,allow-cross-slot-keys\n",
     include_str!("scripts/prelude.lua"),
     include_str!("scripts/release_free.lua"),
     include_str!("scripts/clock.lua"),
+    include_str!("scripts/pause.lua"),
     include_str!("scripts/common.lua"),
     include_str!("scripts/queue.lua"),
     include_str!("scripts/release.lua")
@@ -73,9 +78,10 @@ pub static RENEW: LazyLock<Script> = script!(
 
 /// Removes an attempt's hold or queue entry, and leaves a tombstone.
 pub static ABANDON: LazyLock<Script> = script!(
-    "#!lua flags=allow-oom\n",
+    "#!lua flags=allow-oom,allow-cross-slot-keys\n",
     include_str!("scripts/prelude.lua"),
     include_str!("scripts/clock.lua"),
+    include_str!("scripts/pause.lua"),
     include_str!("scripts/common.lua"),
     include_str!("scripts/queue.lua"),
     include_str!("scripts/abandon.lua")
@@ -142,11 +148,20 @@ pub static CHANGE_MARK: LazyLock<Script> = script!(
 
 /// Lists a key's holders and counts its waiters.
 pub static INSPECT: LazyLock<Script> = script!(
-    "#!lua flags=no-writes\n",
+    "#!lua flags=no-writes,allow-cross-slot-keys\n",
     include_str!("scripts/prelude.lua"),
     include_str!("scripts/clock.lua"),
+    include_str!("scripts/pause.lua"),
     include_str!("scripts/common.lua"),
     include_str!("scripts/inspect.lua")
+);
+
+/// Starts, extends or ends the recovery pause.
+pub static CHECK_RECOVERY: LazyLock<Script> = script!(
+    "#!lua flags=allow-oom\n",
+    include_str!("scripts/prelude.lua"),
+    include_str!("scripts/clock.lua"),
+    include_str!("scripts/check_recovery.lua")
 );
 
 /// Runs every command that the other scripts use, to detect missing permissions.

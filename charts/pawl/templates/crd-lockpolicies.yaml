@@ -631,6 +631,12 @@ spec:
                         minLength: 2
                         pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                         type: string
+                      recoveryPause:
+                        description: Whether to grant no locks after the server has started, failed over or been flushed, until the locks that it may have lost have expired. That takes the longest ttl in recent use, and at least lease.ttl. With Disabled, such a key can have two holders. A user without +info needs Disabled. If unset, Enabled.
+                        enum:
+                        - Enabled
+                        - Disabled
+                        type: string
                       sentinel:
                         description: A primary that is discovered and failed over by Redis Sentinel.
                         properties:

@@ -37,6 +37,15 @@ pub enum EvictionMode {
     Allow,
 }
 
+/// Whether grants pause after the server may have lost locks.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize, JsonSchema)]
+pub enum RecoveryPauseMode {
+    /// Grant no locks until those that may be lost have expired.
+    Enabled,
+    /// Grant locks at once.
+    Disabled,
+}
+
 /// One Redis or Valkey deployment. Exactly one of `url`, `sentinel` and `cluster` must be set.
 #[derive(Clone, PartialEq, Eq, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "camelCase", deny_unknown_fields, default)]
@@ -77,6 +86,13 @@ pub struct RedisSpec {
     /// `maxmemory-policy` is `noeviction` or `maxmemory` is 0. Refuse grants no locks, and Allow
     /// accepts the risk. Both report the problem. Default Refuse.
     pub eviction: EvictionMode,
+    /// Whether to grant no locks after the server has started, failed over or been flushed, until
+    /// the locks that it may have lost have expired. That takes the longest ttl in recent use, and
+    /// at least `lease.ttl`. With Disabled, such a key can have two holders. A user without `+info`
+    /// needs Disabled. If unset, Enabled.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(with = "RecoveryPauseMode")]
+    pub recovery_pause: Option<RecoveryPauseMode>,
     /// How long a key's last fencing token is kept after the key was last used. Tokens keep
     /// increasing even if the server's clock is set back by up to this much. For this long, each
     /// unused key occupies about 200 bytes of the server's memory. Without `cluster`, this applies

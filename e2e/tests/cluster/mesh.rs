@@ -52,7 +52,7 @@ pub(super) fn locks_work_in_a_mesh_from_pod_startup_to_shutdown(kube: &KubeClust
         let redis = server_manifest("redis", REDIS, 6379, &container, &json!({}));
         kube.apply(namespace, &redis);
         kube.wait_for_pod(namespace, "redis");
-        let backend = "{redis: {url: 'redis://redis:6379'}}";
+        let backend = "{redis: {url: 'redis://redis:6379', recoveryPause: Disabled}}";
         kube.apply(
             namespace,
             &policy_manifest("locks", backend, "lease: {ttl: 1m, maxTtl: 2m}"),

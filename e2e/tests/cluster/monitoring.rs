@@ -386,7 +386,7 @@ pub(super) fn each_fault_fires_its_alert(kube: &KubeCluster) {
     install(kube);
     kube.create_namespace(FAULTS_NAMESPACE);
     start_redis(kube, "redis");
-    let backend = "{redis: {url: 'redis://redis:6379/0'}}";
+    let backend = "{redis: {url: 'redis://redis:6379/0', recoveryPause: Disabled}}";
     kube.apply(
         FAULTS_NAMESPACE,
         &policy_manifest("jobs", backend, "lease: {ttl: 5s}"),
@@ -498,7 +498,7 @@ fn inject_missing_sidecar(kube: &KubeCluster) {
 /// Pauses Redis repeatedly for 1.8 s, so that calls are slow but succeed.
 fn inject_slow_backend(kube: &KubeCluster) {
     start_redis(kube, "slow");
-    let backend = "{redis: {url: 'redis://slow:6379/0'}}";
+    let backend = "{redis: {url: 'redis://slow:6379/0', recoveryPause: Disabled}}";
     kube.apply(
         FAULTS_NAMESPACE,
         &policy_manifest("slow", backend, "lease: {ttl: 30s}"),
@@ -549,7 +549,7 @@ fn inject_recovery_pause(kube: &KubeCluster) {
 fn inject_stale_policy(kube: &KubeCluster) {
     let injected = kube.get(&["pod", "-n", FAULTS_NAMESPACE, "one"]);
     let image = injected["spec"]["initContainers"][0]["image"].as_str();
-    let backend = "{redis: {url: 'redis://redis:6379/0'}}";
+    let backend = "{redis: {url: 'redis://redis:6379/0', recoveryPause: Disabled}}";
     kube.apply(
         FAULTS_NAMESPACE,
         &policy_manifest("old", backend, "lease: {ttl: 5s}"),

@@ -56,7 +56,8 @@ pub(super) fn a_rotated_password_is_used_without_a_restart(kube: &KubeCluster) {
         &server_manifest("redis", REDIS, 6379, &container, &json!({})),
     );
     kube.apply(namespace, &secret_manifest("redis", &[("password", "one")]));
-    let backend = "{redis: {url: 'redis://redis:6379/0', credentialsSecretRef: {name: redis}}}";
+    let backend = "{redis: {url: 'redis://redis:6379/0', credentialsSecretRef: {name: redis}, \
+                   recoveryPause: Disabled}}";
     kube.apply(
         namespace,
         &policy_manifest("jobs", backend, "lease: {ttl: 20s, maxTtl: 60s}"),

@@ -19,6 +19,7 @@ mod nemesis;
 mod queue_entries;
 mod race;
 pub(crate) mod recordings;
+mod recovery;
 mod reference;
 mod replicas;
 mod scripts;

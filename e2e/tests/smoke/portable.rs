@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use pawl_e2e::server::redis::{RedisOptions, RedisServer};
+use pawl_e2e::server::redis::RedisServer;
 use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::{Job, SmokeFixture, eventually, is_running};
@@ -103,8 +103,9 @@ fn the_wrapper_kills_the_work_if_the_guard_dies() {
 #[test]
 fn private_sidecars_exclude_each_other() {
     let fixture = SmokeFixture::new();
-    let redis = RedisServer::start(RedisOptions::default());
-    let run = format!("pawl run --backend {}", redis.url());
+    let redis = RedisServer::start_new();
+    let no_pause = "--set backend.redis.recoveryPause=Disabled";
+    let run = format!("pawl run --backend {} {no_pause}", redis.url());
 
     let mut holder = fixture.start(&format!("{run} k -c 'echo $$ >command; exec sleep 100'"));
     let command = fixture.read_pid("command");

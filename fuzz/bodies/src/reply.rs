@@ -102,7 +102,8 @@ fn check_single_reply(value: &Value) {
         }
         Ok(AcquireResponse::Busy(busy)) => {
             assert!(starts_with("busy"));
-            assert_ne!(busy.reason, BusyReason::Recovering);
+            let is_paused = busy.reason == BusyReason::Recovering;
+            assert_eq!(is_paused, starts_with("busy recovering"));
             assert_ne!(busy.retry_in, Some(std::time::Duration::ZERO));
         }
         Err(error) => {

@@ -3,7 +3,7 @@
 
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use pawl_kit::tls::find_tls_reason;
 use pawl_lock::backend::{CallOutcome, ErrorCategory};
 use redis::{
@@ -379,6 +379,7 @@ where
         initial_uptime: server.uptime,
         server_info: ArcSwap::from_pointee(server),
         receives_hints,
+        checked_record: ArcSwapOption::empty(),
         wait_batcher: Batcher::serial(usize::MAX),
         _driver: driver_task,
     })

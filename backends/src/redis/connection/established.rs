@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use arc_swap::ArcSwap;
+use arc_swap::{ArcSwap, ArcSwapOption};
 use pawl_lock::BackendError;
 use redis::{
     Cmd, ErrorKind, Pipeline, RedisError, ServerErrorKind, Value, aio::MultiplexedConnection,
@@ -15,6 +15,7 @@ use crate::{
     connection::manager::OpenConnection,
     redis::{
         errors::{RedisBackendError, unknown_command},
+        recovery::CheckedRecord,
         reply::unexpected_reply,
     },
 };
@@ -37,6 +38,8 @@ pub struct RedisSocket {
     pub(super) receives_hints: bool,
     /// The server's uptime when the connection was established.
     pub(super) initial_uptime: Duration,
+    /// What the last check of the recovery record has found on this connection.
+    pub(in crate::redis) checked_record: ArcSwapOption<CheckedRecord>,
     /// Batches the calls of [`RedisConnection::is_replicated`].
     pub(super) wait_batcher: Batcher<(), Result<bool, BackendError>>,
     /// The task that reads and writes the socket.
@@ -48,6 +51,11 @@ impl RedisConnection {
     /// [`RedisConnection::refresh_server_info`].
     pub fn server_info(&self) -> Arc<ServerInfo> {
         self.server_info.load_full()
+    }
+
+    /// Returns the server's name for logs and error messages.
+    pub fn server_name(&self) -> &str {
+        &self.server_name
     }
 
     /// Returns how long the server has been running.

@@ -14,7 +14,7 @@ do
   local token_text = proposed_token or now_text
   local token = proposed_token and proposed_token + 0 or now
 
-  if last_token and ttl
+  if last_token and ttl and not is_paused
     and last_token + 0 < token and token <= MAX_TOKEN
     and token <= now + CLOCK_TOLERANCE and token >= now - CLOCK_TOLERANCE
     -- The floor changes only if the token is above it.

@@ -2,7 +2,7 @@
 --
 -- KEYS:    the lock's head and its entries, and last the scope's floors, if the server has them.
 -- ARGV[1]: keep_tokens, how long a head is kept after its last use if no floor covers its token.
---          Each script begins by naming its other arguments.
+--          See also pause.lua. Each script begins by naming its other arguments.
 --
 -- Stored formats:
 --

@@ -28,7 +28,9 @@ end
 -- check that there is a receiver.
 local function hand_over(waiter)
   local sequence, lock_delay, takes_blocks = match(waiter.extra, '(%d+),(%d+),?(b?)')
-  if not sequence or (expired and expired.expiry + lock_delay > now) then return false end
+  if not sequence or is_paused or (expired and expired.expiry + lock_delay > now) then
+    return false
+  end
 
   local new_token = next_token(nil, takes_blocks == '')
   if not is_in_range(new_token) or not publish(waiter) then return false end
@@ -65,12 +67,15 @@ local function rank(hold)
 end
 
 -- Returns the time until which an attempt is blocked, or nil if it can be granted now. The second
--- result is the cause: "hold", "delay" for the lock delay, or "queue" for an earlier waiter. The
--- third is the oldest hold that blocks it, so that all Redlock nodes name the same one. A hold that
--- only keeps the key closed is named only if none is in use.
+-- result is the cause: "hold", "delay" for the lock delay, "queue" for an earlier waiter, or
+-- "recovering", whose end only a check can tell. The third is the oldest hold that blocks it, so
+-- that all Redlock nodes name the same one. A hold that only keeps the key closed is named only if
+-- none is in use.
 --
 -- If the attempt waits (`age` is set), the holders that block it are notified.
 local function blocked_until(attempt, order, age, lock_delay)
+  if is_paused then return now, 'recovering' end
+
   local until_time, holder
   local function check_hold(hold)
     if not conflicts(hold, attempt) then return true end
@@ -107,7 +112,8 @@ end
 --
 -- Returns the reply and the attempt's id. The reply is "granted TOKEN PREVIOUS [MODE AGE]", where
 -- PREVIOUS is 0 if the previous token is unknown, or "busy CAUSE AHEAD RETRY_IN [HOLDER]". The
--- reply to an attempt that was abandoned is "busy abandoned".
+-- reply to an attempt that was abandoned is "busy abandoned". In a recovery pause, one that already
+-- has its hold gets "busy recovering".
 local function acquire(claim, options, proposed)
   local attempt = parse_claim(claim)
   local order, lock_delay, queue_options = match(options, '^(%a+) (%d+)(.*)')
@@ -117,6 +123,8 @@ local function acquire(claim, options, proposed)
   local existing, previous = find_entry(attempt.id), token
   if existing and existing.kind == TOMBSTONE then return 'busy abandoned', attempt.id end
   if existing and existing.kind == HOLD then
+    if is_paused then return 'busy recovering', attempt.id end
+
     existing.state = attempt.state
     extend_hold(existing, attempt.ttl, attempt.owner)
     return 'granted ' .. token_of(existing) .. ' 0' .. format_blocked_waiter(existing), attempt.id
@@ -150,7 +158,7 @@ local function acquire(claim, options, proposed)
   end
 
   -- The attempt has left the queue or is polling. The first waiter may have missed its hint.
-  if existing then wake_waiters(attempt.id) end
+  if existing and not is_paused then wake_waiters(attempt.id) end
 
   local ahead = has_entries
     and call('ZLEXCOUNT', ENTRIES, '(' .. QUEUED, '(' .. (attempt.member or QUEUED .. '~'))

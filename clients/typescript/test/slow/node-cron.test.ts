@@ -223,8 +223,9 @@ test("a run survives a Redis that is frozen for 12 s", async (t) => {
   const socket = join(temporaryDirectory(t), "redis.sock");
   const redis = spawn("redis-server", ["--port", "0", "--unixsocket", socket, "--save", ""]);
   t.after(() => redis.kill("SIGKILL"));
+  const backend = { redis: { url: `unix://${socket}`, recoveryPause: "Disabled" } };
   const replica = async () => {
-    const { url } = await startSidecar(t, { backend: { redis: { url: `unix://${socket}` } } });
+    const { url } = await startSidecar(t, { backend });
     return new PawlCoordinator(new Client({ url }));
   };
   const [first, second] = [await replica(), await replica()];

@@ -112,7 +112,8 @@ fn a_caller_that_reads_the_output_does_not_wait_for_the_sidecars_drain() {
 fn an_explicit_wait_outlasts_an_outage_of_the_backend() {
     let (redis, _) = start_redis();
     redis.kill();
-    let args = format!("--backend {} -w 1h --connect 0 k", redis.url());
+    let options = "--set lease.ttl=1s -w 1h --connect 0";
+    let args = format!("--backend {} {options} k", redis.url());
     let fixture = CliFixture::new("");
     let mut waiter = fixture.run(&args, "exit 4");
     waiter.wait_for_output("retrying");

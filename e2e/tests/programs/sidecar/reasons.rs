@@ -142,6 +142,17 @@ async fn a_replaced_etcd_is_a_recovery_pause() {
 }
 
 #[tokio::test]
+async fn a_redis_crash_is_a_recovery_pause() {
+    let server = start_redis(&[]);
+    let sidecar = SidecarProcess::start(&spec(&json!({ "redis": { "url": server.url() } }))).await;
+    acquire(&sidecar, "another", "").await;
+
+    server.kill();
+    server.restart();
+    expect_recovery_pause(&sidecar).await;
+}
+
+#[tokio::test]
 async fn restarted_redlock_nodes_are_a_recovery_pause() {
     let nodes = [(); 3].map(|()| RedisServer::start_new());
     let sidecar = SidecarProcess::start(&redlock_spec(nodes.iter().map(RedisServer::url))).await;

@@ -76,8 +76,9 @@ async fn a_thousand_renewals_take_a_few_commands() {
         .collect();
     let renewals = requests.iter().map(|request| a.backend.renew(request));
     let renewed = join_all(renewals).await;
-    // There is one command per 128 holds, and one more for the hold that failed.
-    assert_eq!(count_script_calls(&server), 9);
+    // There is one command per 128 holds, one more for the hold that failed, and a check of the
+    // recovery record for the hold that was missing.
+    assert_eq!(count_script_calls(&server), 10);
 
     for (n, renewed) in renewed.into_iter().enumerate() {
         match (n, renewed) {

@@ -218,7 +218,9 @@ async fn a_node_without_slots_is_skipped() {
 #[tokio::test]
 async fn the_replica_of_a_dead_node_serves_its_keys() {
     let set = RedisClusterSet::start(Duration::from_millis(1000));
-    let sidecar = open_with_seeds(set.addresses());
+    let mut config = RedisConfig::new("");
+    config.recovery_pause = false;
+    let sidecar = open_cluster_backend(config, set.addresses());
     let hold = attempt();
     let granted = sidecar.acquire_until_granted(&hold).await;
 
@@ -256,7 +258,7 @@ async fn a_primary_that_stalls_and_then_freezes_is_left_promptly() {
     let rival = attempt();
     tokio::join!(sidecar.acquire_until_response(&rival), end_stall);
     wait_for("the replica to have the hold")
-        .until(async || replica.run::<u64>(&["DBSIZE"]) > 0)
+        .until(async || !replica.run::<Vec<String>>(&["KEYS", HEAD_KEY]).is_empty())
         .await;
 
     primary.pause();

@@ -36,6 +36,7 @@ async fn optional_commands_may_be_missing() {
         let server = start_server(&[&format!("rename-command {command} \"\"")]);
         let sidecar = open_backend(RedisConfig {
             allow_eviction: true,
+            recovery_pause: command != "INFO",
             ..RedisConfig::new(server.url())
         });
 

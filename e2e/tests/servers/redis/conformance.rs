@@ -1,7 +1,13 @@
 //! Runs the conformance suite on the backend `redis`. All cases run on servers without persistence,
 //! and the restart cases also run with an append-only file.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use futures::future::BoxFuture;
 use pawl_backends::{
@@ -16,8 +22,29 @@ use pawl_lock::Backend;
 
 mod topologies;
 
+/// Keeps the recovery pause on, except in the cases with faults. Those would wait a minute after
+/// each restart, and `recovery.rs` tests that pause.
+#[derive(Default)]
+struct PauseSwitch {
+    is_off: AtomicBool,
+}
+
+impl PauseSwitch {
+    fn turn_off(&self) {
+        self.is_off.store(true, Ordering::Relaxed);
+    }
+
+    fn config(&self, url: &str) -> RedisConfig {
+        RedisConfig {
+            recovery_pause: !self.is_off.load(Ordering::Relaxed),
+            ..RedisConfig::new(url)
+        }
+    }
+}
+
 struct RedisFixture {
     server: RedisServer,
+    pause: PauseSwitch,
     appendonly: bool,
 }
 
@@ -31,12 +58,16 @@ fn start_fixture(appendonly: bool) -> Arc<dyn TestServer> {
         appendonly,
         ..RedisOptions::default()
     });
-    Arc::new(RedisFixture { server, appendonly })
+    Arc::new(RedisFixture {
+        server,
+        pause: PauseSwitch::default(),
+        appendonly,
+    })
 }
 
 impl TestServer for RedisFixture {
     fn connect<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Arc<dyn Backend>> {
-        let config = RedisConfig::new(self.server.url());
+        let config = self.pause.config(&self.server.url());
         let backend =
             RedisBackend::new(config, scope.clone(), rand::random()).expect("a valid URL");
         Box::pin(async { Arc::new(backend) as Arc<dyn Backend> })
@@ -51,6 +82,10 @@ impl TestServer for RedisFixture {
             survives_restart: self.appendonly,
             can_cut_connections: true,
         }
+    }
+
+    fn prepare_for_faults(&self) {
+        self.pause.turn_off();
     }
 
     fn pause(&self) {

@@ -27,6 +27,7 @@ fn open_on_cluster_node(node: &RedisServer) -> BackendHandle {
     let _: String = node.run(&["ACL", "SETUSER", "default", "-info"]);
     let mut config = RedisConfig::new(node.url());
     config.allow_eviction = true;
+    config.recovery_pause = false;
     open_backend(config)
 }
 

@@ -35,6 +35,9 @@ pub(super) const ENTRIES_KEY: &str = "pawl:{faults/redis|key/a}:e";
 /// The Redis key that stores the floors of the tests' scope.
 pub(super) const FLOORS_KEY: &str = "pawl:{faults/redis|}:f";
 
+/// The Redis key that stores the recovery record of the tests' scope.
+pub(super) const RECOVERY_KEY: &str = "pawl:{faults/redis|0}:r";
+
 /// Starts a server with additional lines in its configuration file.
 pub(super) fn start_server(directives: &[&str]) -> RedisServer {
     RedisServer::start(RedisOptions {
@@ -64,6 +67,14 @@ pub(super) async fn start_replica(primary: &RedisServer, port: u16) -> RedisServ
 pub(super) fn open_backend(config: RedisConfig) -> BackendHandle {
     let backend = RedisBackend::new(config, scope(), rand::random()).unwrap();
     BackendHandle::new(Arc::new(backend)).resending_after(Duration::from_secs(1))
+}
+
+/// Like [`open_backend`], for a test that needs a grant right after a restart or a failover.
+pub(super) fn open_without_pause(config: RedisConfig) -> BackendHandle {
+    open_backend(RedisConfig {
+        recovery_pause: false,
+        ..config
+    })
 }
 
 pub(super) fn open_backend_at(url: impl Into<String>) -> BackendHandle {

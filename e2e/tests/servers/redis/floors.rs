@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use futures::{StreamExt as _, stream};
+use pawl_backends::redis::RedisConfig;
 use pawl_e2e::{
     harness::{AcquireRequestExt as _, BackendHandle, assert_extended, release_request, wait_for},
     server::{
@@ -17,7 +18,9 @@ use pawl_lock::{
     lease::LockMode,
 };
 
-use super::fixture::{FLOORS_KEY, HEAD_KEY, attempt, open_backend_at, start_replica, start_server};
+use super::fixture::{
+    FLOORS_KEY, HEAD_KEY, attempt, open_backend_at, open_without_pause, start_replica, start_server,
+};
 
 const HOUR: Duration = Duration::from_hours(1);
 const MINUTES_PER_YEAR: i64 = 365 * 24 * 60;
@@ -35,7 +38,7 @@ impl ShiftedServer {
             environment: clock.environment(),
             ..options
         });
-        let sidecar = open_backend_at(server.url());
+        let sidecar = open_without_pause(RedisConfig::new(server.url()));
         Self {
             server,
             clock,
@@ -166,7 +169,8 @@ async fn floors_survive_a_crash_and_a_failover() {
 
     redis.server.kill();
     let _: String = replica.run(&["REPLICAOF", "NO", "ONE"]);
-    assert!(cycle(&open_backend_at(replica.url()), attempt()).await > token);
+    let promoted = open_without_pause(RedisConfig::new(replica.url()));
+    assert!(cycle(&promoted, attempt()).await > token);
 
     redis.server.restart();
     assert_eq!(redis.shift_to(0), [FLOORS_KEY]);

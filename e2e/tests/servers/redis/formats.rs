@@ -1,5 +1,6 @@
 //! Tests with values that this version did not write, and with deleted Redis keys.
 
+use pawl_backends::redis::RedisConfig;
 use pawl_crds::conditions::reasons;
 use pawl_e2e::{
     harness::{AcquireRequestExt as _, abandon_request, key, release_request, renew_request},
@@ -12,7 +13,8 @@ use pawl_lock::{
 };
 
 use super::fixture::{
-    ENTRIES_KEY, FLOORS_KEY, HEAD_KEY, KEY, attempt, open_backend_at, start_server,
+    ENTRIES_KEY, FLOORS_KEY, HEAD_KEY, KEY, attempt, open_backend_at, open_without_pause,
+    start_server,
 };
 
 fn shared_attempt() -> AcquireRequest {
@@ -44,7 +46,7 @@ fn assert_unsupported_format(error: &BackendError) {
 #[tokio::test]
 async fn an_unknown_format_is_refused_and_never_rewritten() {
     let server = start_server(&[]);
-    let sidecar = open_backend_at(server.url());
+    let sidecar = open_without_pause(RedisConfig::new(server.url()));
     let hold = attempt();
     let granted = sidecar.expect_granted(&hold).await;
 

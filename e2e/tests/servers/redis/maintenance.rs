@@ -8,7 +8,6 @@ use std::{
 
 use pawl_e2e::{
     harness::wait_for,
-    history::checker::Violation,
     nemesis::steady::{CONTENDED_KEY, LEADER_KEY},
     server::{
         proxy::{ProxyFault, TcpProxy},
@@ -41,6 +40,8 @@ const NO_GAP: Duration = Duration::from_secs(1);
 /// The longest time that sidecars need to reconnect and retry.
 const RETRY_TIME: Duration = Duration::from_secs(3);
 const DEFAULT_TTL: Duration = Duration::from_secs(10);
+/// The recovery pause is as long as the longest ttl in use.
+const RECOVERY_PAUSE: Duration = DEFAULT_TTL;
 
 fn single_spec(server: &RedisServer) -> Value {
     json!({"backend": {"redis": {"url": server.url()}}})
@@ -48,6 +49,12 @@ fn single_spec(server: &RedisServer) -> Value {
 
 fn cluster_spec(set: &RedisClusterSet) -> Value {
     json!({"backend": {"redis": {"cluster": {"nodes": set.addresses()}}}})
+}
+
+/// Turns off the recovery pause, as for a procedure that loses no write.
+fn without_pause(mut spec: Value) -> Value {
+    spec["backend"]["redis"]["recoveryPause"] = "Disabled".into();
+    spec
 }
 
 /// Restarts a server. `persistence` is `SAVE`, as with Redis's default settings, or `NOSAVE`.
@@ -98,13 +105,6 @@ pub(crate) fn assert_unnoticed(report: &MaintenanceReport) {
     report.assert_gaps_within(NO_GAP);
 }
 
-/// Asserts what remains if the server loses writes: tokens increase, and fenced writes are safe.
-#[track_caller]
-fn assert_fenced(report: &MaintenanceReport) {
-    let is_overlap = |it| matches!(it, &Violation::OverlappingLeases { .. });
-    assert!(report.violations.iter().all(is_overlap), "{report:#?}");
-}
-
 #[tokio::test]
 async fn single_backup_and_password() {
     let server = start_server(&[]);
@@ -120,6 +120,18 @@ async fn single_restart() {
 
     let report = scenario.finish("redis: restart").await;
     report.assert_harmless();
+    report.assert_gaps_within(DOWNTIME + RETRY_TIME + RECOVERY_PAUSE);
+}
+
+#[tokio::test]
+async fn single_restart_without_the_recovery_pause() {
+    let server = start_server(&[]);
+    let scenario = Maintenance::start(&without_pause(single_spec(&server))).await;
+
+    restart(&server, "SAVE").await;
+
+    let report = scenario.finish("redis: restart, no recovery pause").await;
+    report.assert_harmless();
     report.assert_gaps_within(DOWNTIME + RETRY_TIME);
 }
 
@@ -132,12 +144,11 @@ async fn single_restart_without_data() {
 
     let report = scenario.finish("redis: restart without data").await;
     assert!(!report.lost_leases.is_empty(), "{report:#?}");
-    assert!(report.overlap < DEFAULT_TTL / 2, "{report:#?}");
-    assert_fenced(&report);
-    report.assert_gaps_within(DOWNTIME + RETRY_TIME);
+    assert_eq!(report.violations, []);
+    report.assert_gaps_within(DOWNTIME + RETRY_TIME + RECOVERY_PAUSE);
 }
 
-/// Fails over without a pause. Returns the result of [`try_late_key`].
+/// Fails over without pausing the writes. Returns the result of [`try_late_key`].
 async fn fail_over(set: &SentinelSet, scenario: &Maintenance) -> Duration {
     set.promote_replica();
     try_late_key(set, scenario).await
@@ -223,15 +234,12 @@ async fn sentinel_failover() {
     let set = start_production_sentinels();
     let scenario = Maintenance::start(&sentinel_spec(&set)).await;
 
-    let overlap = fail_over(&set, &scenario).await;
-    println!("a key that was granted during the failover had two holders for {overlap:.1?}");
-    assert!(overlap < RETRY_TIME, "{overlap:?}");
+    assert_eq!(fail_over(&set, &scenario).await, Duration::ZERO);
 
     // Whether a short lease is lost depends on when its sidecar moves.
     let report = scenario.finish("sentinel: planned failover").await;
-    assert!(report.overlap < RETRY_TIME, "{report:#?}");
-    assert_fenced(&report);
-    report.assert_gaps_within(DEFAULT_TTL + RETRY_TIME);
+    assert_eq!(report.violations, []);
+    report.assert_gaps_within(RECOVERY_PAUSE + RETRY_TIME);
 }
 
 #[tokio::test]
@@ -243,13 +251,25 @@ async fn sentinel_failover_with_paused_writes() {
 
     let report = scenario.finish("sentinel: planned failover, paused").await;
     report.assert_harmless();
+    report.assert_gaps_within(Duration::from_secs(5) + RECOVERY_PAUSE);
+}
+
+#[tokio::test]
+async fn sentinel_failover_with_paused_writes_and_no_recovery_pause() {
+    let set = start_production_sentinels();
+    let scenario = Maintenance::start(&without_pause(sentinel_spec(&set))).await;
+
+    pause_and_fail_over(&set, &scenario).await;
+
+    let report = scenario.finish("sentinel: paused, no recovery pause").await;
+    report.assert_harmless();
     report.assert_gaps_within(Duration::from_secs(5));
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn sentinel_failover_waits_for_lagging_replicas() {
     let set = start_production_sentinels();
-    let scenario = Maintenance::start(&sentinel_spec(&set)).await;
+    let scenario = Maintenance::start(&without_pause(sentinel_spec(&set))).await;
     let sidecar = &scenario.sidecars[0];
     let job = format!("/v1/once/{POLICY_NAME}/job");
     let start_job = async || call(sidecar, "POST", &job, r#"{"occurrence":"1"}"#).await;
@@ -357,7 +377,7 @@ async fn sentinel_rolling_restart() {
 
     let report = scenario.finish("sentinel: rolling restart, paused").await;
     report.assert_harmless();
-    report.assert_gaps_within(Duration::from_secs(5));
+    report.assert_gaps_within(Duration::from_secs(5) + RECOVERY_PAUSE);
 }
 
 #[tokio::test]
@@ -381,16 +401,35 @@ async fn fail_over_shard(shard: ReplicationPair<'_>) -> &RedisServer {
 }
 
 #[tokio::test]
-async fn cluster_failover_and_rolling_restart() {
+async fn cluster_failover() {
     let set = RedisClusterSet::start(Duration::from_secs(15));
-
     let scenario = Maintenance::start(&cluster_spec(&set)).await;
+
     for shard in 0..3 {
         fail_over_shard(set.pair(shard)).await;
     }
-    assert_unnoticed(&scenario.finish("cluster: planned failover").await);
 
-    let scenario = Maintenance::start(&cluster_spec(&set)).await;
+    let report = scenario.finish("cluster: planned failover").await;
+    report.assert_harmless();
+    report.assert_gaps_within(RECOVERY_PAUSE + RETRY_TIME);
+}
+
+#[tokio::test]
+async fn cluster_failover_and_rolling_restart_without_the_recovery_pause() {
+    let set = RedisClusterSet::start(Duration::from_secs(15));
+    let spec = without_pause(cluster_spec(&set));
+
+    let scenario = Maintenance::start(&spec).await;
+    for shard in 0..3 {
+        fail_over_shard(set.pair(shard)).await;
+    }
+    assert_unnoticed(
+        &scenario
+            .finish("cluster: failover, no recovery pause")
+            .await,
+    );
+
+    let scenario = Maintenance::start(&spec).await;
     for shard in 0..3 {
         let (_, replica) = set.pair(shard).wait_until_synced();
         restart(replica, "SAVE").await;
@@ -399,7 +438,11 @@ async fn cluster_failover_and_rolling_restart() {
     for shard in 0..3 {
         restart(fail_over_shard(set.pair(shard)).await, "SAVE").await;
     }
-    assert_unnoticed(&scenario.finish("cluster: rolling restart").await);
+    assert_unnoticed(
+        &scenario
+            .finish("cluster: rolling restart, no recovery pause")
+            .await,
+    );
 }
 
 /// A new shard takes over locks, hands them on, and is shut down.

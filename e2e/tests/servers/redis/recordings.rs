@@ -2,11 +2,10 @@
 //! for the floors.
 
 use pawl_e2e::{
-    harness::{BackendHandle, wait_for},
+    harness::BackendHandle,
     server::{
         clock::ShiftedClock,
         redis::{RedisOptions, RedisServer},
-        redlock::uptime,
     },
 };
 use serde_json::{Value, json};
@@ -64,31 +63,18 @@ impl RecordedServer for RedisServer {
     }
 }
 
-/// Starts servers whose clock shows the time of a recording. They report a long uptime, like
-/// servers that have not lost any lock in a restart.
-pub(crate) async fn start_servers_for<const N: usize>(
+/// Starts servers whose clock shows the time of a recording.
+pub(crate) fn start_servers_for<const N: usize>(
     recording: &Recording,
 ) -> ([RedisServer; N], ShiftedClock) {
-    const UPTIME_SECS: u32 = 300;
-
     let clock = ShiftedClock::new();
-    clock.set_offset(recording.clock_offset_secs() - i64::from(UPTIME_SECS));
+    clock.set_offset(recording.clock_offset_secs());
     let options = RedisOptions {
         environment: clock.environment(),
         ..RedisOptions::default()
     };
-    let servers = [(); N].map(|()| RedisServer::start(options.clone()));
 
-    // Redis computes its uptime from a cached time.
-    clock.set_offset(recording.clock_offset_secs());
-    wait_for("the servers to read their clock")
-        .until(async || {
-            servers
-                .iter()
-                .all(|it| uptime(it) >= u64::from(UPTIME_SECS))
-        })
-        .await;
-    (servers, clock)
+    ([(); N].map(|()| RedisServer::start(options.clone())), clock)
 }
 
 mod essential {
@@ -98,7 +84,7 @@ mod essential {
     #[tokio::test]
     async fn what_a_release_has_stored_opens_whole() {
         for mut recording in Recording::read_all::<RedisServer>() {
-            let ([server], _clock) = start_servers_for::<1>(&recording).await;
+            let ([server], _clock) = start_servers_for::<1>(&recording);
 
             // This head has expired, so that only the floors remember its token.
             let head = format!("pawl:{{{}|{RELEASED_KEY}}}", RedisServer::scope());

@@ -20,7 +20,8 @@ use serde_json::json;
 use tokio::{task::JoinSet, time::sleep};
 
 use super::fixture::{
-    KEY, attempt, is_lease_alive, open_backend, open_backend_at, start_replica, start_server,
+    KEY, attempt, is_lease_alive, open_backend, open_backend_at, open_without_pause, start_replica,
+    start_server,
 };
 
 fn promote(replica: &RedisServer) {
@@ -163,7 +164,7 @@ mod essential {
 
         primary.kill();
         promote(&replica);
-        let promoted = open_backend_at(replica.url());
+        let promoted = open_without_pause(RedisConfig::new(replica.url()));
         assert_eq!(
             promoted.renew(&hold, granted.token).await,
             RenewResponse::NotOwner
@@ -185,7 +186,7 @@ mod essential {
 
         primary.kill();
         promote(&replica);
-        let promoted = open_backend_at(replica.url());
+        let promoted = open_without_pause(RedisConfig::new(replica.url()));
         promoted.expect_busy(&attempt()).await;
         assert_extended(promoted.renew(&hold, granted.token).await);
     }

@@ -7,7 +7,7 @@ use futures::future::join_all;
 use pawl_backends::redis::{RedisConfig, SentinelConfig, connection::TlsSource};
 use pawl_crds::conditions::reasons;
 use pawl_e2e::{
-    harness::{BackendHandle, release_request, wait_for},
+    harness::{BackendHandle, assert_extended, release_request, wait_for},
     server::{
         certs::CertificateAuthority,
         latency::LatencyProxy,
@@ -24,8 +24,8 @@ use pawl_lock::backend::ErrorCategory;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::fixture::{
-    attempt, documented_acl_rules, login, open_backend, sentinel_config, sentinel_spec,
-    start_production_sentinels, start_server,
+    attempt, documented_acl_rules, login, open_backend, open_without_pause, sentinel_config,
+    sentinel_spec, start_production_sentinels, start_server,
 };
 
 /// A failure detection timeout that no test reaches, so that only a forced failover happens.
@@ -34,7 +34,7 @@ const LONG_DOWN_AFTER: Duration = Duration::from_mins(1);
 fn open_via_sentinels(sentinel: SentinelConfig) -> BackendHandle {
     let mut config = RedisConfig::new("");
     config.sentinel = Some(sentinel);
-    open_backend(config)
+    open_without_pause(config)
 }
 
 fn sidecar_count(server: &RedisServer) -> usize {
@@ -312,7 +312,7 @@ async fn a_failover_ends_a_long_dial_to_the_former_primary() {
         nodes: set.tls_addresses(),
         ..sentinel_config(&set)
     });
-    let sidecar = open_backend(config);
+    let sidecar = open_without_pause(config);
 
     let (primary, _) = set.pair().wait_until_synced();
     primary.pause();
@@ -390,6 +390,6 @@ async fn sentinels_may_have_tls_and_users_of_their_own() {
     assert!(!clients().contains("name=pawl"));
     // The old primary still accepts writes, so only the announcement leads to the new one.
     set.isolate_primary_until(|| clients().contains("name=pawl"));
-    sidecar.acquire_until_granted(&hold).await;
+    assert_extended(sidecar.renew_until_response(&hold, granted.token).await);
     sidecar.release(&hold, granted.token).await;
 }

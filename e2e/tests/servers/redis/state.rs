@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use pawl_backends::redis::RedisConfig;
 use pawl_e2e::{
     harness::{
         AcquireRequestExt as _, abandon_request, acquire_request, assert_extended, key,
@@ -15,7 +16,9 @@ use pawl_e2e::{
 use pawl_lock::backend::{AbandonResponse, RenewResponse};
 use tokio::time::{Instant, timeout};
 
-use super::fixture::{ENTRIES_KEY, KEY, attempt, open_backend_at, start_server};
+use super::fixture::{
+    ENTRIES_KEY, KEY, attempt, open_backend_at, open_without_pause, start_server,
+};
 
 /// The server is paused for longer than the ttl. The renewal that was in flight does not revive the
 /// hold.
@@ -114,8 +117,8 @@ async fn a_restart_loses_only_what_was_not_persisted() {
             appendonly,
             ..RedisOptions::default()
         });
-        let a = open_backend_at(server.url());
-        let b = open_backend_at(server.url());
+        let a = open_without_pause(RedisConfig::new(server.url()));
+        let b = open_without_pause(RedisConfig::new(server.url()));
         let hold = attempt();
         let granted = a.expect_granted(&hold).await;
 

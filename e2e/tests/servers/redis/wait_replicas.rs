@@ -60,6 +60,7 @@ async fn replicas_confirm_grants_behind_sentinels() {
     let mut config = RedisConfig::new("");
     config.wait_replicas = 2;
     config.replica_timeout = Duration::from_secs(3);
+    config.recovery_pause = false;
     config.sentinel = Some(sentinel_config(&set));
     let mut sidecar = open_backend(config);
     sidecar.start_background_task();

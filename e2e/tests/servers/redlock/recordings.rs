@@ -72,7 +72,7 @@ mod essential {
     #[tokio::test]
     async fn what_a_release_has_stored_opens_whole() {
         for recording in Recording::read_all::<Nodes>() {
-            let (servers, _clock) = start_servers_for::<3>(&recording).await;
+            let (servers, _clock) = start_servers_for::<3>(&recording);
             let clock = skewed_clock(recording.clock_offset_secs());
 
             assert_opens_whole(&Nodes { servers, clock }, &recording).await;
@@ -87,7 +87,7 @@ mod recorder {
     #[tokio::test]
     #[ignore = "writes the samples of the version in PAWL_OTHER_CHECKOUT"]
     async fn record_the_other_version() {
-        let (servers, _clock) = start_old_nodes();
+        let servers = start_old_nodes();
         let clock = Clock::system();
         record(&Nodes { servers, clock }).await.save::<Nodes>();
     }

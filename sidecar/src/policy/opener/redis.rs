@@ -8,8 +8,8 @@ use pawl_backends::redis::{
     errors::RedisBackendError,
 };
 use pawl_crds::{
-    ApiDuration, CredentialsSecretRef, EvictionMode, RedisSentinel, RedisTopology,
-    conditions::reasons,
+    ApiDuration, CredentialsSecretRef, EvictionMode, RecoveryPauseMode, RedisSentinel,
+    RedisTopology, conditions::reasons,
 };
 use pawl_lock::{
     Backend,
@@ -36,6 +36,7 @@ pub(super) fn open(
         tls_verify: _,
         wait_replicas,
         eviction,
+        recovery_pause,
         keep_tokens,
     } = redis;
 
@@ -69,6 +70,8 @@ pub(super) fn open(
         sentinel,
         wait_replicas: *wait_replicas,
         allow_eviction: *eviction == EvictionMode::Allow,
+        recovery_pause: *recovery_pause != Some(RecoveryPauseMode::Disabled),
+        ttl: config.ttl,
         keep_tokens: keep_tokens.map_or(defaults.keep_tokens, ApiDuration::as_std),
         ..defaults
     };

@@ -20,6 +20,8 @@ use pawl_e2e::{
 };
 use pawl_lock::Backend;
 
+use super::PauseSwitch;
+
 /// A failure detection timeout that no case reaches. A failover may lose the newest holds, so it
 /// has its own tests in `sentinel.rs` and `cluster.rs`.
 const FAILOVER_TIMEOUT: Duration = Duration::from_hours(1);
@@ -27,15 +29,14 @@ const FAILOVER_TIMEOUT: Duration = Duration::from_hours(1);
 /// A set of servers that a sidecar discovers from a few seed addresses.
 pub(crate) trait Topology: Send + Sync + 'static {
     /// Creates the backend of a new sidecar.
-    fn backend(&self, scope: Scope) -> Arc<dyn Backend>;
+    fn backend(&self, config: RedisConfig, scope: Scope) -> Arc<dyn Backend>;
 
     /// Returns the servers that store locks.
     fn primaries(&self) -> &[RedisServer];
 }
 
 impl Topology for SentinelSet {
-    fn backend(&self, scope: Scope) -> Arc<dyn Backend> {
-        let mut config = RedisConfig::new("");
+    fn backend(&self, mut config: RedisConfig, scope: Scope) -> Arc<dyn Backend> {
         config.sentinel = Some(SentinelConfig {
             primary: PRIMARY_NAME.to_owned(),
             nodes: self.addresses(),
@@ -51,8 +52,7 @@ impl Topology for SentinelSet {
 }
 
 impl Topology for RedisClusterSet {
-    fn backend(&self, scope: Scope) -> Arc<dyn Backend> {
-        let config = RedisConfig::new("");
+    fn backend(&self, config: RedisConfig, scope: Scope) -> Arc<dyn Backend> {
         let backend = RedisClusterBackend::new(config, self.addresses(), scope, rand::random());
         Arc::new(backend.expect("a valid configuration"))
     }
@@ -63,18 +63,20 @@ impl Topology for RedisClusterSet {
 }
 
 pub(crate) fn behind_sentinels() -> Arc<dyn TestServer> {
-    Arc::new(TopologyFixture(SentinelSet::start(FAILOVER_TIMEOUT, None)))
+    let set = SentinelSet::start(FAILOVER_TIMEOUT, None);
+    Arc::new(TopologyFixture(set, PauseSwitch::default()))
 }
 
 pub(crate) fn on_a_cluster() -> Arc<dyn TestServer> {
-    Arc::new(TopologyFixture(RedisClusterSet::start(FAILOVER_TIMEOUT)))
+    let set = RedisClusterSet::start(FAILOVER_TIMEOUT);
+    Arc::new(TopologyFixture(set, PauseSwitch::default()))
 }
 
-struct TopologyFixture<T>(T);
+struct TopologyFixture<T>(T, PauseSwitch);
 
 impl<T: Topology> TestServer for TopologyFixture<T> {
     fn connect<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Arc<dyn Backend>> {
-        Box::pin(async { self.0.backend(scope.clone()) })
+        Box::pin(async { self.0.backend(self.1.config(""), scope.clone()) })
     }
 
     fn capabilities(&self) -> ServerCapabilities {
@@ -86,6 +88,10 @@ impl<T: Topology> TestServer for TopologyFixture<T> {
             survives_restart: false,
             can_cut_connections: true,
         }
+    }
+
+    fn prepare_for_faults(&self) {
+        self.1.turn_off();
     }
 
     fn pause(&self) {

@@ -1,0 +1,364 @@
+//! The recovery pause: a server that may have forgotten a hold grants nothing until that hold has
+//! expired (invariants: Mutual exclusion, Reported expiries are binding).
+//!
+//! Each scope has a *recovery record* on its server, `pawl:{<scope>|0}:r`. It names that server,
+//! the longest ttl in recent use, the end of the pause, and the *epoch*, which changes whenever
+//! holds may have been lost. `scripts/check_recovery.lua` has the format and the rules.
+//!
+//! * **A check** compares the record with the server, and with what this sidecar remembers. A
+//!   connection cannot outlive its server, so one check before its first grant finds every restart
+//!   and failover. The health check repeats it.
+//! * **Every script that can grant reads the record** (`scripts/pause.lua`), and refuses unless it
+//!   has the epoch of the connection's last check, and no pause. That finds a flush, and costs no
+//!   round trip.
+//! * **A ttl is noted in the record before it is used**, so a replica that has a hold also has its
+//!   ttl. A sidecar whose holds the record has missed extends the pause.
+//! * **Renewals go on.** A hold that the server still has was never free for anybody else. For the
+//!   same reason, it may serve further leases.
+//! * **In a Cluster**, each primary has a record: the one with the lowest number whose hash slot it
+//!   serves.
+//!
+//! Redis does not tell whether a restart or a failover has lost anything, so each of them pauses.
+
+use std::{sync::Arc, time::Duration};
+
+use parking_lot::Mutex;
+use pawl_kit::clock::Clock;
+use pawl_lock::{
+    BackendError, Instant, Ttl,
+    backend::{
+        AcquireRequest, AcquireResponse, BusyReason, CallOutcome, ErrorCategory, Finding,
+        status_reasons,
+    },
+};
+use tokio::time::timeout;
+
+use super::{
+    RedisConfig,
+    calls::{NO_PROPOSED_TOKEN, ScriptClient},
+    cluster::ClusterMember,
+    connection::{RedisConnection, RedisConnectionManager},
+    reply,
+};
+use memory::Epoch;
+pub(super) use memory::RecoveryMemory;
+
+mod memory;
+
+/// How long a ttl may be used after a check has noted it. Health checks are more frequent.
+const NOTE_LIFETIME: Duration = Duration::from_mins(1);
+
+/// The minimum time between two checks in the background.
+const MIN_WATCH_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The number of the record on a server that is not part of a Cluster.
+const STANDALONE_RECORD: u32 = 0;
+
+const UNIDENTIFIED_MESSAGE: &str = "the Redis server does not report its run_id, so a restart or \
+                                    a failover cannot be detected: grant the user +info, or set \
+                                    recoveryPause: Disabled in the policy";
+
+/// Keeps the recovery pause of one server. Does nothing if the policy has turned the pause off.
+pub(super) struct RecoveryPause {
+    is_enabled: bool,
+    scripts: Arc<ScriptClient>,
+    memory: Arc<RecoveryMemory>,
+    member: Option<ClusterMember>,
+    /// How the last check identified the server.
+    known_server: Mutex<String>,
+    clock: Clock,
+}
+
+/// What the last check on a connection has found.
+pub(super) struct CheckedRecord {
+    /// The record's Redis key.
+    pub(super) name: String,
+    epoch: Arc<Epoch>,
+    /// The longest ttl that may be used without another check, and until when.
+    noted_ttl: Duration,
+    noted_until: Instant,
+    /// When the pause ends, unless another sidecar has extended it since.
+    pause_end: Option<Instant>,
+}
+
+/// The reply of `scripts/check_recovery.lua`.
+struct CheckReply {
+    epoch: u64,
+    pause_left: Duration,
+    noted_ttl: Duration,
+    longest_ttl: Duration,
+    server: String,
+}
+
+impl RecoveryPause {
+    pub(super) fn new(
+        config: &RedisConfig,
+        scripts: Arc<ScriptClient>,
+        member: Option<ClusterMember>,
+    ) -> Self {
+        let memory = match &member {
+            Some(member) => Arc::clone(&member.memory),
+            None => Arc::new(RecoveryMemory::new(config.ttl)),
+        };
+
+        Self {
+            is_enabled: config.recovery_pause,
+            scripts,
+            memory,
+            member,
+            known_server: Mutex::default(),
+            clock: Clock::system(),
+        }
+    }
+
+    pub(super) fn set_policy_ttl(&self, ttl: Ttl) {
+        self.memory.set_policy_ttl(ttl);
+    }
+
+    /// Prepares a connection for a call with this ttl. That takes a check only if the connection is
+    /// new, or if the record has not noted such a ttl recently.
+    pub(super) async fn prepare(
+        &self,
+        connection: &RedisConnection,
+        ttl: Duration,
+    ) -> Result<(), BackendError> {
+        let is_noted = |record: &Arc<CheckedRecord>| {
+            ttl <= record.noted_ttl && self.clock.now() < record.noted_until
+        };
+        if !self.is_enabled || connection.checked_record.load().iter().any(is_noted) {
+            return Ok(());
+        }
+
+        // Boxed to keep this rare path out of every call's future.
+        let checked = Box::pin(self.check(connection, ttl)).await;
+        checked
+            .map(drop)
+            .map_err(|error| error.with_outcome(CallOutcome::NotApplied))
+    }
+
+    /// Completes the response to an acquire. A script refuses whenever the record is not as
+    /// expected, so this finds out how long the pause lasts, or repeats the acquire if there is
+    /// none.
+    pub(super) async fn resolve(
+        &self,
+        connection: &RedisConnection,
+        request: &AcquireRequest,
+        mut response: AcquireResponse,
+    ) -> Result<AcquireResponse, BackendError> {
+        if is_paused(&response) {
+            let resolved = Box::pin(self.resolve_refusal(connection, request, response)).await;
+            // The refused call may have queued the attempt.
+            response = resolved.map_err(|error| error.with_outcome(CallOutcome::Unknown))?;
+        }
+
+        // A queue entry can become a hold without another call.
+        let may_hold = matches!(response, AcquireResponse::Granted(_))
+            || (request.queue_entry.is_some() && !is_paused(&response));
+        if may_hold {
+            self.record_hold(connection, request.ttl.as_duration());
+        }
+        Ok(response)
+    }
+
+    async fn resolve_refusal(
+        &self,
+        connection: &RedisConnection,
+        request: &AcquireRequest,
+        refusal: AcquireResponse,
+    ) -> Result<AcquireResponse, BackendError> {
+        let ttl = request.ttl.as_duration();
+        let pause_left = self.pause_left(connection, ttl).await?;
+
+        let mut response = if pause_left.is_zero() {
+            let repeated = self.scripts.acquire(connection, request, NO_PROPOSED_TOKEN);
+            repeated.await?
+        } else {
+            refusal
+        };
+
+        if let AcquireResponse::Busy(busy) = &mut response
+            && busy.reason == BusyReason::Recovering
+        {
+            busy.retry_in = Some(pause_left);
+        }
+        Ok(response)
+    }
+
+    /// Returns the rest of the pause, after a script has found that it must not grant. That takes a
+    /// check unless the pause is known to go on.
+    pub(super) async fn pause_left(
+        &self,
+        connection: &RedisConnection,
+        ttl: Duration,
+    ) -> Result<Duration, BackendError> {
+        let known = connection.checked_record.load_full();
+        let pause_end = match known.and_then(|record| record.pause_end) {
+            Some(end) if end > self.clock.now() => Some(end),
+            _ => self.check(connection, ttl).await?,
+        };
+
+        Ok(pause_end.map_or_default(|end| end.saturating_since(self.clock.now())))
+    }
+
+    /// Records that a call which has just completed may have granted or extended a hold.
+    pub(super) fn record_hold(&self, connection: &RedisConnection, ttl: Duration) {
+        if let Some(record) = &*connection.checked_record.load() {
+            let end = self.clock.now().saturating_add(ttl);
+            record.epoch.record_hold(end);
+        }
+    }
+
+    /// Runs a check, and returns a finding if the server is in its pause or cannot be identified.
+    pub(super) async fn finding(
+        &self,
+        connection: &RedisConnection,
+    ) -> Result<Option<Finding>, BackendError> {
+        match self.check(connection, Duration::ZERO).await {
+            Ok(pause_end) => Ok(pause_end.map(|end| {
+                let message = format!(
+                    "the Redis server {} has just started, failed over or been flushed, and may \
+                     have lost locks that have not expired yet",
+                    connection.server_name()
+                );
+                Finding::recovering(status_reasons::RECOVERING, end, message)
+            })),
+            Err(error) if error.category() == ErrorCategory::Unsafe => Ok(Some(Finding::fatal(
+                status_reasons::AUTH_FAILED,
+                UNIDENTIFIED_MESSAGE,
+            ))),
+            Err(error) => Err(error),
+        }
+    }
+
+    /// Runs a check while this sidecar has holds that the record may have lost: on each new
+    /// connection, and regularly if they outlast the shortest pause, because a flush breaks no
+    /// connection. Never returns.
+    pub(super) async fn watch(&self, manager: &RedisConnectionManager) {
+        loop {
+            let connection = manager.wait_until_connected().await;
+            while connection.is_in_use() {
+                let policy_ttl = self.memory.policy_ttl();
+                let is_checked = connection.checked_record.load().is_some();
+                let covered = if is_checked {
+                    policy_ttl
+                } else {
+                    Duration::ZERO
+                };
+
+                if self.memory.holds_left(self.clock.now()) > covered {
+                    tokio::select! {
+                        () = connection.out_of_use() => {}
+                        _ = self.check(&connection, Duration::ZERO) => {}
+                    }
+                }
+
+                let interval = (policy_ttl / 3).max(MIN_WATCH_INTERVAL);
+                drop(timeout(interval, connection.out_of_use()).await);
+            }
+        }
+    }
+
+    /// Checks the server's record, notes `ttl` in it, and returns the end of the pause, if any.
+    ///
+    /// # Errors
+    /// Fails with [`ErrorCategory::Unsafe`] if the server does not identify itself.
+    pub(super) async fn check(
+        &self,
+        connection: &RedisConnection,
+        ttl: Duration,
+    ) -> Result<Option<Instant>, BackendError> {
+        if !self.is_enabled {
+            return Ok(None);
+        }
+        let Some(member) = &self.member else {
+            return self.check_record(connection, STANDALONE_RECORD, ttl).await;
+        };
+
+        // A record is out of reach while its hash slot is migrating.
+        for number in member.record_numbers(&self.scripts, connection).await? {
+            match self.check_record(connection, number, ttl).await {
+                Err(error) if member.is_redirect(&error) => {}
+                checked => return checked,
+            }
+        }
+        Err(member.lost_slots_error())
+    }
+
+    async fn check_record(
+        &self,
+        connection: &RedisConnection,
+        number: u32,
+        ttl: Duration,
+    ) -> Result<Option<Instant>, BackendError> {
+        let started_at = self.clock.now();
+        let (known_epoch, known) = self.memory.recall(number, started_at).unwrap_or_default();
+        let holds_left = known.holds_end.saturating_since(started_at);
+
+        let mut script = self.scripts.recovery_invocation(number);
+        for duration in [self.memory.policy_ttl(), ttl, NOTE_LIFETIME] {
+            script.arg(duration.as_millis());
+        }
+        script.arg(known_epoch);
+        for duration in [known.longest_ttl, holds_left] {
+            script.arg(duration.as_millis());
+        }
+        if self.member.is_some() {
+            script.arg(&*self.known_server.lock());
+        }
+
+        let checked = reply::decode(&connection.invoke(&script).await?, CheckReply::parse)?;
+        let checked = checked.ok_or_else(|| {
+            BackendError::not_applied(ErrorCategory::Unsafe, UNIDENTIFIED_MESSAGE)
+        })?;
+
+        let now = self.clock.now();
+        let pause_end =
+            (!checked.pause_left.is_zero()).then(|| now.saturating_add(checked.pause_left));
+        let record = CheckedRecord {
+            name: self.scripts.recovery_record(number),
+            epoch: self
+                .memory
+                .remember(number, checked.epoch, checked.longest_ttl, now),
+            noted_ttl: checked.noted_ttl,
+            noted_until: started_at.saturating_add(NOTE_LIFETIME),
+            pause_end,
+        };
+        connection.checked_record.store(Some(Arc::new(record)));
+        *self.known_server.lock() = checked.server;
+
+        Ok(pause_end)
+    }
+}
+
+impl CheckedRecord {
+    /// Returns the epoch that scripts must find in the record.
+    pub(super) fn epoch_id(&self) -> u64 {
+        self.epoch.id
+    }
+}
+
+impl CheckReply {
+    /// Parses a reply. The inner value is `None` if the server does not identify itself.
+    #[expect(
+        clippy::option_option,
+        reason = "the outer one is that of every parser"
+    )]
+    fn parse(text: &str) -> Option<Option<Self>> {
+        if text == "unidentified" {
+            return Some(None);
+        }
+
+        let [epoch, pause_left, noted_ttl, longest_ttl, server] = reply::split_fields(text);
+        Some(Some(Self {
+            epoch: epoch.parse().ok()?,
+            pause_left: reply::parse_millis(pause_left)?,
+            noted_ttl: reply::parse_millis(noted_ttl)?,
+            longest_ttl: reply::parse_millis(longest_ttl)?,
+            server: server.to_owned(),
+        }))
+    }
+}
+
+fn is_paused(response: &AcquireResponse) -> bool {
+    matches!(response, AcquireResponse::Busy(busy) if busy.reason == BusyReason::Recovering)
+}

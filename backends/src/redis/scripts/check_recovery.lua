@@ -1,0 +1,72 @@
+
+-- Starts, extends or ends the recovery pause, and notes a ttl that is in use.
+--
+-- KEYS[1]: the recovery record, "pawl1 EPOCH PAUSE_END RUN_ID PROMOTION TTL OLDER_TTL ROTATE_AT".
+--
+-- EPOCH      When the record was created, or first found on another server. Holds from before that
+--            time may be lost.
+-- PAUSE_END  When grants may resume, or 0 once they have.
+-- RUN_ID     The server's run_id, which changes with each restart.
+-- PROMOTION  Its master_replid2, which changes with each promotion. It is all zeros if the server
+--            has been a primary since its start, or since it dropped an unused backlog.
+-- TTL        The longest ttl that was noted since the last rotation, which made it OLDER_TTL.
+-- ROTATE_AT  When all holds that rely on OLDER_TTL have expired.
+--
+-- The caller may use `used_ttl` for `note_lifetime` after this call. The `known_` arguments are
+-- what it last read from the record, or 0, and `holds_left` is how long its own holds from that
+-- epoch may still last. Only a Cluster has `known_server`, the SERVER that this node last returned.
+--
+-- Returns "EPOCH PAUSE_LEFT TTL LONGEST_TTL SERVER", or "unidentified" if INFO is unavailable.
+local RECORD = KEYS[1]
+local policy_ttl, used_ttl, note_lifetime = unpack(ARGV, 2, 4)
+local known_epoch, known_ttl, holds_left, known_server = unpack(ARGV, 5)
+local max = math.max
+
+local info = redis.pcall('INFO', 'server', 'replication')
+if type(info) ~= 'string' then return 'unidentified' end
+
+local run_id = match(info, '\nrun_id:(%w+)')
+local uptime = match(info, '\nuptime_in_seconds:(%-?%d+)')
+local promotion = match(info, '\nmaster_replid2:(%w+)') or '0'
+if not (run_id and uptime) then return 'unidentified' end
+
+local server = run_id .. ' ' .. promotion
+local was_promoted = not match(promotion, '^0+$')
+
+local stored = call('GET', RECORD)
+local additions, epoch, pause_end, stored_run_id, stored_promotion, ttl, older_ttl, rotate_at =
+  match(stored or 'pawl1 0 0 0 0 0 0 0',
+    '^pawl1%f[; ](%S*) (%d+) (%d+) (%w+) (%w+) (%d+) (%d+) (%d+)$')
+if not epoch then error(redis.error_reply('PAWLFORMAT the key has an unknown format')) end
+
+-- The record is missing, or another server wrote it.
+if run_id ~= stored_run_id or (was_promoted and promotion ~= stored_promotion) then
+  ttl = max(ttl, older_ttl, policy_ttl)
+
+  -- Holds that a restart has lost are older than the process, whose uptime is rounded by up to a
+  -- second. The time of a promotion is unknown. An old server without a record is in its first use.
+  local lost_until = now - max(uptime - 1, 0) * 1000 + ttl
+  if was_promoted and (stored or lost_until > now) then lost_until = now + ttl end
+
+  -- A resharding brings another node's record to a node that has lost nothing.
+  local has_moved = stored and known_server and (known_server == server or lost_until <= now)
+  if not has_moved then epoch, pause_end = now_text, max(pause_end, lost_until) end
+end
+
+-- The caller has seen an earlier epoch, so it may know of a flush, or of holds the record missed.
+if known_epoch ~= '0' and known_epoch ~= epoch then
+  ttl = max(ttl, known_ttl, holds_left)
+  pause_end = max(pause_end, epoch + known_ttl, now + holds_left)
+end
+
+if rotate_at + 0 <= now then older_ttl, ttl, rotate_at = ttl, 0, now + note_lifetime + ttl end
+ttl = max(ttl, used_ttl, policy_ttl)
+local longest_ttl = max(ttl, older_ttl)
+
+-- The limit applies after the clock has been set back.
+local pause_left = math.min(max(pause_end - now, 0), longest_ttl)
+pause_end = pause_left > 0 and now + pause_left or 0
+
+local record = { 'pawl1' .. additions, epoch, pause_end, server, ttl, older_ttl, rotate_at }
+call('SET', RECORD, table.concat(record, ' '), 'PX', keep_tokens)
+return table.concat({ epoch, pause_left, ttl, longest_ttl, server }, ' ')
