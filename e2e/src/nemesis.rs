@@ -124,6 +124,13 @@ impl Nemesis {
         }
     }
 
+    /// Turns off the recovery pause of a Redis backend, to show that a round then fails.
+    pub fn disable_recovery_pause(&mut self) {
+        for pod in &mut self.harness.pods {
+            pod.disable_recovery_pause(self.harness.backend);
+        }
+    }
+
     /// Runs one round on fresh keys, writes its history to a file in `dir`, and checks the history.
     ///
     /// `fencing_enabled` sets whether the protected resources reject writes with stale tokens.

@@ -2,7 +2,7 @@
 //!
 //! A worker relies on a lease from the moment it receives the grant until it sends the release,
 //! learns of the loss, sees its stream close, or reaches the latest reported expiry. If the servers
-//! lose data, reported expiries cannot be honoured, so a lower [`GuaranteeLevel`] checks only the
+//! lose data, leases and marks can be lost with it, so a lower [`GuaranteeLevel`] checks only the
 //! guarantees that remain.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -32,9 +32,11 @@ pub enum GuaranteeLevel {
     /// backend or key prefix.
     Liveness,
     /// Tokens also increase, except for those of a hold whose loss its sidecar has yet to notice.
-    /// Nothing more is guaranteed if the servers lose data.
+    /// Nothing more is guaranteed if the servers lose data, and no recovery pause follows.
     Tokens,
-    /// All guarantees hold, including mutual exclusion.
+    /// Leases also never overlap. The servers may lose leases and marks, but then pause grants.
+    OneHolder,
+    /// All guarantees hold.
     Exclusion,
 }
 
@@ -87,7 +89,7 @@ pub fn find_violations(history: &[HistoryEntry], level: GuaranteeLevel) -> Vec<V
         if level >= GuaranteeLevel::Tokens {
             violations.extend(check_tokens(history, key, intervals));
         }
-        if level >= GuaranteeLevel::Exclusion {
+        if level >= GuaranteeLevel::OneHolder {
             violations.extend(check_exclusion(history, key, intervals));
         }
     }

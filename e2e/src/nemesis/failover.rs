@@ -73,8 +73,9 @@ impl BackendServers {
         }
     }
 
-    /// Injects a fault into one primary, or into all of them for a restart. Then waits until every
-    /// primary has a replica that has caught up, and accepts the commands of the next fault.
+    /// Injects a fault into one primary, or into all of them for a restart or a loss of writes.
+    /// Then waits until every primary has a replica that has caught up, and accepts the commands of
+    /// the next fault.
     fn fail_over(&self, fault: Fault, shard: usize, duration: Duration) {
         let pairs = self.pairs();
         let pair = pairs[shard % pairs.len()];
@@ -82,6 +83,13 @@ impl BackendServers {
         match (fault, self) {
             (Fault::PauseServer, _) => pair.pause_primary(duration),
             (Fault::CrashServer, _) => pair.crash_primary(),
+            // An election takes about a ttl, so the lost leases would expire without a pause.
+            (Fault::LoseWrites, Self::Cluster(servers)) => {
+                for pair in &pairs {
+                    pair.take_over_losing_writes(duration);
+                    servers.wait_until_up();
+                }
+            }
             (Fault::LoseWrites, _) => pair.fail_over_losing_writes(duration),
             (Fault::RestartServer, _) => pairs.iter().copied().for_each(ReplicationPair::restart),
             (Fault::IsolateServer, Self::Sentinel(servers)) => servers.isolate_primary(duration),

@@ -259,6 +259,12 @@ impl SimulatedPod {
         }
     }
 
+    /// Turns off the recovery pause in the pod's Redis policies, for good.
+    pub(super) fn disable_recovery_pause(&mut self, backend: BackendSetup) {
+        self.backend_spec["redis"]["recoveryPause"] = "Disabled".into();
+        self.edit_policies(backend, PolicyEdit::default());
+    }
+
     pub(super) fn set_proxy_fault(&self, fault: ProxyFault) {
         self.proxies.iter().for_each(|proxy| proxy.set_fault(fault));
     }

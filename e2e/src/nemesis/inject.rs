@@ -67,8 +67,12 @@ impl NemesisHarness {
             };
             context.record(sidecar, NO_LEASE, event);
 
-            // No connection breaks, so the sidecars notice only with their next renewals.
-            if fault == Fault::FlushAllServers {
+            // The workers go on until the lost leases have expired, and grants have resumed. After
+            // a flush, the sidecars notice only with their next calls.
+            if matches!(
+                fault,
+                Fault::WipeAllServers | Fault::FlushAllServers | Fault::LoseWrites
+            ) {
                 sleep(self.backend.max_ttl() * 2).await;
             }
             sleep(PAUSE_BETWEEN_FAULTS).await;

@@ -4,7 +4,10 @@ use std::{fmt, time::Duration};
 
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
 
-use crate::history::{FaultCost, checker::GuaranteeLevel};
+use crate::{
+    history::{FaultCost, checker::GuaranteeLevel},
+    programs::other_checkout,
+};
 
 /// The number of sidecars that share the servers.
 pub const SIDECAR_COUNT: usize = 3;
@@ -157,22 +160,25 @@ impl RoundPlan {
         plan
     }
 
-    /// Generates a round with a single fault that is allowed to break mutual exclusion: the servers
+    /// Generates a round with a single fault that is allowed to break some guarantees: the servers
     /// lose data, or an `Efficiency` policy moves. Returns `None` if the backend has no such fault.
     pub fn lossy(backend: BackendSetup, seed: u64) -> Option<Self> {
+        // A Redlock node cannot tell a flush, and another version may not pause on Redis.
+        let after_loss = if backend == BackendSetup::Redlock || other_checkout().is_some() {
+            GuaranteeLevel::Tokens
+        } else {
+            GuaranteeLevel::OneHolder
+        };
+
         let (level, fault) = match (backend, seed % 4) {
-            (BackendSetup::Redis | BackendSetup::Redlock, 0) => {
-                (GuaranteeLevel::Tokens, Fault::WipeAllServers)
-            }
+            (BackendSetup::Redis | BackendSetup::Redlock, 0) => (after_loss, Fault::WipeAllServers),
             (BackendSetup::Redis | BackendSetup::Redlock, 2) => {
-                (GuaranteeLevel::Tokens, Fault::FlushAllServers)
+                (after_loss, Fault::FlushAllServers)
             }
             (BackendSetup::Redis | BackendSetup::Redlock, _) => {
                 (GuaranteeLevel::Liveness, Fault::MovePolicy)
             }
-            (BackendSetup::Sentinel | BackendSetup::Cluster, _) => {
-                (GuaranteeLevel::Tokens, Fault::LoseWrites)
-            }
+            (BackendSetup::Sentinel | BackendSetup::Cluster, _) => (after_loss, Fault::LoseWrites),
             _ => return None,
         };
         Some(Self::generate(seed, level, vec![fault], 1))

@@ -96,6 +96,25 @@ impl<'a> ReplicationPair<'a> {
         self.wait_until_synced();
     }
 
+    /// Like [`Self::fail_over_losing_writes`] in a Cluster, but the replica takes over at once.
+    ///
+    /// # Panics
+    /// If the primary is not replaced.
+    pub fn take_over_losing_writes(self, duration: Duration) {
+        let (primary, replica) = self.wait_until_synced();
+
+        // The Cluster would mark a paused replica as failed. The restart restores the permissions.
+        primary.run::<()>(&["ACL", "SETUSER", "default", "-psync", "-sync"]);
+        primary.run::<i64>(&["CLIENT", "KILL", "TYPE", "replica"]);
+        sleep(duration);
+
+        primary.kill();
+        replica.run::<()>(&["CLUSTER", "FAILOVER", "TAKEOVER"]);
+
+        primary.restart();
+        self.wait_until_synced();
+    }
+
     /// Kills both servers and restarts them with their data.
     ///
     /// # Panics

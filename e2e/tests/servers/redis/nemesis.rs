@@ -43,3 +43,49 @@ async fn the_checker_detects_lost_updates_without_fencing() {
     };
     assert!(report.violations.iter().any(is_lost_update), "{report}");
 }
+
+/// Shows that the recovery pause is what keeps a key from a second holder when writes are lost.
+async fn assert_only_the_pause_prevents_an_overlap(backend: BackendSetup) {
+    /// A round fails only if a lost lease is still valid when somebody wants its key.
+    const MAX_ROUNDS: u64 = 5;
+
+    // With these seeds, a single Redis restarts without its data.
+    let plan = |round: u64| RoundPlan::lossy(backend, 4 * round).unwrap();
+    let dir = history_directory().join("recovery-pause");
+    let fencing_enabled = true;
+    let mut nemesis = Nemesis::start(backend, None).await;
+
+    let report = nemesis.run_round(plan(0), fencing_enabled, &dir).await;
+    eprintln!("{backend}: {report}");
+    assert!(report.violations.is_empty(), "{report}");
+
+    nemesis.disable_recovery_pause();
+    for round in 1..=MAX_ROUNDS {
+        let report = nemesis.run_round(plan(round), fencing_enabled, &dir).await;
+        eprintln!("{backend}, without the pause: {report}");
+
+        let is_overlap = |it: &Violation| matches!(it, Violation::OverlappingLeases { .. });
+        if report.violations.iter().any(is_overlap) {
+            return;
+        }
+    }
+    panic!("no leases overlapped in {MAX_ROUNDS} rounds without the pause");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs rounds of faults for half a minute"]
+async fn a_restart_needs_the_recovery_pause() {
+    assert_only_the_pause_prevents_an_overlap(BackendSetup::Redis).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs rounds of faults for a minute"]
+async fn a_sentinel_failover_needs_the_recovery_pause() {
+    assert_only_the_pause_prevents_an_overlap(BackendSetup::Sentinel).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[ignore = "runs rounds of faults for a minute"]
+async fn a_cluster_failover_needs_the_recovery_pause() {
+    assert_only_the_pause_prevents_an_overlap(BackendSetup::Cluster).await;
+}
