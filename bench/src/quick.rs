@@ -22,6 +22,9 @@ use crate::{
 mod syscalls;
 mod waiters;
 
+/// The number of cycles over which Redis's commands are counted.
+const CYCLES: u32 = 5_000;
+
 /// One measured cost and its limit.
 struct CountedCost {
     description: &'static str,
@@ -47,6 +50,7 @@ pub async fn run(dir: &Path) -> Result<bool, Error> {
     let redis = RedisServer::start(RedisOptions::default());
 
     let commands = count_commands(&redis).await?;
+    let pause = count_pause_commands(&redis).await?;
     let calls = syscalls::count(&redis).await?;
     let waiter = waiters::kilobytes_per_waiter().await?;
 
@@ -58,6 +62,7 @@ pub async fn run(dir: &Path) -> Result<bool, Error> {
     let counts = [
         count("fresh key: commands at Redis", commands[0], 2.1),
         count("same key: commands at Redis", commands[1], 0.05),
+        count("fresh key: recovery pause's reads in scripts", pause, 1.1),
         count("fresh key: system calls", calls[0], 16.0),
         count("same key: system calls", calls[1], 7.0),
         count("memory of a waiter (KB)", waiter, 13.0),
@@ -98,7 +103,6 @@ fn render_table(counts: &[CountedCost]) -> String {
 
 /// Counts the Redis commands per cycle, with fresh keys and with the same key.
 async fn count_commands(redis: &RedisServer) -> Result<[f64; 2], Error> {
-    const CYCLES: u32 = 5_000;
     let sidecar = SidecarProcess::start(&redis_spec(redis.port())).await;
     let mut client = ApiClient::connect_to(&sidecar).await?;
 
@@ -110,6 +114,24 @@ async fn count_commands(redis: &RedisServer) -> Result<[f64; 2], Error> {
         *count = to_f64(script_calls(redis) - before) / f64::from(CYCLES);
     }
     Ok(counts)
+}
+
+/// Counts the reads and checks that the recovery pause adds to the scripts of a fresh key's cycle.
+async fn count_pause_commands(redis: &RedisServer) -> Result<f64, Error> {
+    let mut counts = [0.0; 2];
+    for (count, mode) in counts.iter_mut().zip(["Enabled", "Disabled"]) {
+        let mut spec = redis_spec(redis.port());
+        spec["backend"]["redis"]["recoveryPause"] = mode.into();
+        let sidecar = SidecarProcess::start(&spec).await;
+        let mut client = ApiClient::connect_to(&sidecar).await?;
+
+        let [fresh_keys, _] = key_variants(mode);
+        let reads = || redis.call_count("get") + redis.call_count("info");
+        let before = reads();
+        client.run(CYCLES, fresh_keys).await?;
+        *count = to_f64(reads() - before) / f64::from(CYCLES);
+    }
+    Ok(counts[0] - counts[1])
 }
 
 #[cfg(test)]
