@@ -54,6 +54,9 @@ pub(crate) enum CliError {
     /// A loss as `pawl run` reports it, with the key.
     #[error("lost the lock on {key}: {cause}")]
     LostKey { key: String, cause: String },
+    /// The lease of `pawl acquire` is over, for the given reason.
+    #[error("{0}")]
+    LeaseEnded(String),
     /// No lease was broken, no mark was forgotten, or the plugin did not reach every pod.
     #[error("{0}")]
     Failed(String),
@@ -93,6 +96,17 @@ impl CliError {
         }
     }
 
+    /// Adds the key to a loss.
+    pub(crate) fn with_key(self, key: &str) -> Self {
+        match self {
+            Self::Lost(cause) => Self::LostKey {
+                key: key.into(),
+                cause,
+            },
+            other => other,
+        }
+    }
+
     /// Returns whether the sidecar or its backend cannot serve requests, so that a retry may help.
     pub(crate) const fn is_outage(&self) -> bool {
         matches!(self, Self::Unavailable(_) | Self::Misconfigured(_))
@@ -106,7 +120,9 @@ impl CliError {
                 EXIT_UNAVAILABLE
             }
             Self::Held(_) | Self::Blocked(_) => EXIT_BUSY,
-            Self::Lost(_) | Self::LostKey { .. } | Self::NotMarked(_) => EXIT_LOST,
+            Self::Lost(_) | Self::LostKey { .. } | Self::LeaseEnded(_) | Self::NotMarked(_) => {
+                EXIT_LOST
+            }
             Self::Failed(_) => EXIT_FAILURE,
             Self::MaxHold(_) => EXIT_TIMED_OUT,
             Self::Exec { source, .. } if source.kind() == io::ErrorKind::NotFound => EXIT_NOT_FOUND,

@@ -83,6 +83,9 @@ fn print_stray_settings() {
 fn execute(subcommand: CliCommand) -> Result<u8, CliError> {
     match subcommand {
         CliCommand::Run(options) => return run::run(options),
+        CliCommand::Step(options) => return run::steps::run_step(options),
+        CliCommand::Acquire(_) => return run::steps::acquire(),
+        CliCommand::Release => run::steps::release()?,
         CliCommand::Who {
             key,
             permits,

@@ -26,11 +26,15 @@
 //! With `--backend`, the wrapper also starts a private sidecar, in a session of its own. The
 //! pipe that keeps that sidecar alive goes wherever the socket of the lease goes.
 //!
+//! A lease can also span several commands, the [`steps`] of a script.
+//!
 //! What differs between systems is in `run/linux.rs` and `run/macos.rs`. On macOS the guard cannot
 //! adopt orphans, and has to search for them (`run/lineage.rs`).
 //!
-//! Each process has one thread. A signal handler has therefore run before the next system call
-//! returns, and the process never acts on an event without knowing the signals that preceded it.
+//! Each process of a run has one thread. A signal handler has therefore run before the next system
+//! call returns, and the process never acts on an event without knowing the signals before it.
+
+use std::io;
 
 use rustix::process::{Signal, getpid};
 use signal_hook::low_level::emulate_default_handler;
@@ -43,7 +47,7 @@ pub(crate) use self::options::RunOptions;
 use self::{
     command::CommandExit,
     signals::SignalQueue,
-    wait::{LeaseWaiter, WaitLimit},
+    wait::{Grant, LeaseWaiter, WaitLimit},
 };
 use crate::{
     error::CliError,
@@ -68,6 +72,7 @@ mod occurrence;
 mod options;
 mod pipeline;
 mod signals;
+pub(crate) mod steps;
 mod stream;
 mod supervise;
 mod time_limit;
@@ -77,14 +82,24 @@ mod witness;
 /// Executes `pawl run`, and returns the exit code.
 pub(crate) fn run(mut options: RunOptions) -> Result<u8, CliError> {
     options.resolve_occurrence()?;
+    with_lease(&options, |sidecar, grant, signals| {
+        supervise::supervise(&options, sidecar, grant, signals)
+    })
+}
+
+/// Acquires the lease, lets `term` use and release it, and returns the exit code.
+fn with_lease(
+    options: &RunOptions,
+    term: impl FnMut(&SidecarClient<'_>, Grant<'_>, &mut SignalQueue) -> Result<CommandExit, CliError>,
+) -> Result<u8, CliError> {
     platform::check_process_list()?;
-    let limit = WaitLimit::starting_now(options.wait);
+    let limit = WaitLimit::starting_now(options.lock.wait);
     let start_timeout = limit.clamp(RESPONSE_TIMEOUT);
     let sidecar = SidecarClient::with_start_timeout(&options.sidecar, start_timeout)?;
 
-    let result = acquire_and_run(&options, &sidecar, limit);
+    let result = acquire_and_run(options, &sidecar, limit, term);
     if result.as_ref().is_err_and(CliError::is_outage)
-        && options.wait.is_some()
+        && options.lock.wait.is_some()
         && let Some(private) = &sidecar.private
     {
         private.hurry();
@@ -92,16 +107,7 @@ pub(crate) fn run(mut options: RunOptions) -> Result<u8, CliError> {
     // This waits for a private sidecar, which would not happen if the signal below came first.
     drop(sidecar);
 
-    // A calling script continues after Ctrl-C unless its child was killed by SIGINT, and systemd
-    // takes the code 143 for a failure. So the wrapper has to die the same way. PID 1 cannot.
-    if let Ok(CommandExit::Signal(signal)) | Err(CliError::Signal(signal)) = result
-        && [Signal::INT, Signal::TERM, Signal::HUP]
-            .map(Signal::as_raw)
-            .contains(&signal)
-        && !getpid().is_init()
-    {
-        emulate_default_handler(signal)?;
-    }
+    repeat_fatal_signal(&result)?;
 
     match result {
         Ok(exit) => Ok(exit.code()),
@@ -129,6 +135,21 @@ pub(crate) fn run(mut options: RunOptions) -> Result<u8, CliError> {
     }
 }
 
+/// Dies by the signal that has ended the command or the wait. A calling script continues after
+/// Ctrl-C unless its child was killed by SIGINT, and systemd takes the code 143 for a failure. PID 1
+/// cannot die that way.
+fn repeat_fatal_signal(result: &Result<CommandExit, CliError>) -> io::Result<()> {
+    if let Ok(CommandExit::Signal(signal)) | Err(CliError::Signal(signal)) = result
+        && [Signal::INT, Signal::TERM, Signal::HUP]
+            .map(Signal::as_raw)
+            .contains(signal)
+        && !getpid().is_init()
+    {
+        emulate_default_handler(*signal)?;
+    }
+    Ok(())
+}
+
 /// Acquires the lease and runs the command. Repeats that after a retryable error, or after a loss
 /// with `--standby`, until the command exits on its own or an error is final.
 ///
@@ -137,6 +158,11 @@ fn acquire_and_run(
     options: &RunOptions,
     sidecar: &SidecarClient<'_>,
     limit: WaitLimit,
+    mut term: impl FnMut(
+        &SidecarClient<'_>,
+        Grant<'_>,
+        &mut SignalQueue,
+    ) -> Result<CommandExit, CliError>,
 ) -> Result<CommandExit, CliError> {
     let mut signals = SignalQueue::new()?;
     if options.standby {
@@ -148,14 +174,8 @@ fn acquire_and_run(
     loop {
         let result = waiter
             .acquire(&mut signals)
-            .and_then(|grant| supervise::supervise(options, sidecar, grant, &mut signals))
-            .map_err(|error| match error {
-                CliError::Lost(cause) => CliError::LostKey {
-                    key: options.key.as_str().into(),
-                    cause,
-                },
-                other => other,
-            });
+            .and_then(|grant| term(sidecar, grant, &mut signals))
+            .map_err(|error| error.with_key(options.key.as_str()));
 
         match result {
             Ok(exit) => return Ok(exit),

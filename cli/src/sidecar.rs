@@ -30,10 +30,12 @@ use serde_json::Value;
 
 use self::selection::{OuterSidecar, SelectedSidecar};
 pub(crate) use self::{
-    private::PrivateSidecar, response::PendingResponse, selection::BACKEND_VARIABLE,
+    handover::SidecarHandover, private::PrivateSidecar, response::PendingResponse,
+    selection::BACKEND_VARIABLE,
 };
 use crate::{clock, duration, error::CliError, print_stderr, show::describe_success};
 
+mod handover;
 mod private;
 mod response;
 mod selection;
@@ -84,8 +86,8 @@ pub(crate) struct SidecarOptions {
     /// The file that contains the bearer token, if the policy requires one
     #[arg(long, env = unless_empty("PAWL_TOKEN_FILE"), value_name = "FILE")]
     token_file: Option<PathBuf>,
-    /// How long to retry while the sidecar or its backend is unavailable. For `pawl run`, -w
-    /// replaces this limit
+    /// How long to retry while the sidecar or its backend is unavailable. For run and acquire,
+    /// -w replaces this limit
     #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = duration::parse)]
     connect: Duration,
 }
@@ -100,7 +102,7 @@ pub(crate) fn hide_private_sidecar_option(option: clap::Arg) -> clap::Arg {
 
 /// Returns the value of an environment variable, unless it is empty. One that is not UTF-8 must not
 /// count as unset, because the lock would then be somewhere else.
-fn variable(name: &'static str) -> Option<String> {
+pub(crate) fn variable(name: &'static str) -> Option<String> {
     let value = env::var_os(unless_empty(name)?)?;
     Some(value.to_string_lossy().into_owned())
 }
@@ -146,6 +148,8 @@ pub(crate) struct SidecarClient<'a> {
     pub(crate) location: Option<String>,
     /// What the command of `pawl run` learns of the private sidecar.
     exported: Option<OuterSidecar>,
+    /// Keeps `url` valid, if it is the socket of a private sidecar that another process has started.
+    _pinned_socket: Option<OwnedFd>,
     /// Whether the subcommand accepts `--backend`, so that an error may suggest it.
     accepts_backend: bool,
 }
@@ -193,7 +197,7 @@ impl SidecarAddress {
 }
 
 /// Connects to a Unix socket. `UnixStream::connect` would block for as long as the backlog is full.
-fn connect_unix(path: &Path, timeout: Duration) -> io::Result<Socket> {
+pub(crate) fn connect_unix(path: &Path, timeout: Duration) -> io::Result<Socket> {
     let socket = Socket::from(net::socket(AddressFamily::UNIX, SocketType::STREAM, None)?);
     fcntl_setfd(&socket, FdFlags::CLOEXEC)?;
     socket.set_write_timeout(Some(timeout.max(MIN_CONNECT_TIMEOUT)))?;
@@ -303,6 +307,7 @@ impl<'a> SidecarClient<'a> {
             private: None,
             location: None,
             exported: None,
+            _pinned_socket: None,
             accepts_backend: true,
         })
     }

@@ -17,12 +17,13 @@ use serde::{Serialize, de::DeserializeOwned};
 
 use super::platform;
 
-/// The maximum size of a message. The largest one contains two paths.
+/// The maximum size of a message. The largest one contains a few paths.
 pub(super) const MAX_MESSAGE_BYTES: usize = 16 << 10;
 /// The maximum number of file descriptors in a message.
-const MAX_FDS: usize = 4;
+const MAX_FDS: usize = 6;
 
-/// One end of a pair of datagram sockets. Each message is JSON, and can carry file descriptors.
+/// One end of a pair of datagram sockets. Each message is JSON, and can carry file descriptors. A
+/// stream socket works too if its two sides take turns, because their messages then cannot merge.
 pub(super) struct Channel(OwnedFd);
 
 impl Channel {
@@ -56,12 +57,24 @@ impl Channel {
         Some(message)
     }
 
+    /// Like [`Self::try_receive`], for a stream socket. Fails once the other side has closed it.
+    pub(super) fn try_receive_until_closed<T: DeserializeOwned>(&self) -> io::Result<Option<T>> {
+        match self.receive_with(RecvFlags::DONTWAIT) {
+            Ok((message, _)) => Ok(Some(message)),
+            Err(error) if error.kind() == io::ErrorKind::ConnectionReset => Err(error),
+            Err(_) => Ok(None),
+        }
+    }
+
     fn receive_with<T: DeserializeOwned>(&self, flags: RecvFlags) -> io::Result<(T, Vec<OwnedFd>)> {
         let mut bytes = [0; MAX_MESSAGE_BYTES];
         let mut space = [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(MAX_FDS))];
         let mut control = RecvAncillaryBuffer::new(&mut space);
         let mut data = [IoSliceMut::new(&mut bytes)];
         let length = retry_on_intr(|| recvmsg(&self.0, &mut data, &mut control, flags))?.bytes;
+        if length == 0 {
+            return Err(io::ErrorKind::ConnectionReset.into());
+        }
 
         let mut fds = Vec::new();
         for message in control.drain() {

@@ -37,8 +37,7 @@ use crate::{
 const LEFTOVER_GRACE: Duration = Duration::from_millis(300);
 
 /// The first message to the guard. Its file descriptors are the wrapper's end of the channel, the
-/// command's standard input, the socket of the lease, and the keepalive pipe of a private sidecar
-/// if there is one.
+/// command's standard input, the socket of the event stream, and then the keepalives.
 #[derive(Serialize, Deserialize)]
 pub(super) struct GuardConfig {
     pub(super) sidecar: SidecarOptions,
@@ -100,6 +99,12 @@ impl GuardStatus {
         self.has_killed || self.exit == Some(CommandExit::Signal(Signal::KILL.as_raw()))
     }
 
+    /// Returns whether `--max-hold` has ended the run. The lease's own end is near by then, so only
+    /// a loss that the sidecar has reported counts instead.
+    pub(super) const fn has_reached_max_hold(&self) -> bool {
+        self.is_timed_out && !matches!(self.loss, Some(LockLoss::Reported(_)))
+    }
+
     /// Returns whether the guard is ending the work by its own decision.
     pub(super) const fn is_stopping(&self) -> bool {
         self.loss.is_some() || self.is_timed_out
@@ -118,13 +123,35 @@ pub(super) enum LockLoss {
     Reported(String),
 }
 
+impl LockLoss {
+    pub(super) fn stream_closed() -> Self {
+        Self::Reported("the sidecar closed the connection".into())
+    }
+
+    /// Explains the loss to a step. Only the request that ends the lease returns the cause of
+    /// [`Self::NotRenewed`], and other steps may still be running.
+    pub(super) fn into_step_error(self) -> CliError {
+        self.into_error("it was not renewed in time; `pawl release` reports why".into())
+    }
+
+    /// Explains the loss to the user. `why_not_renewed` is the cause of [`Self::NotRenewed`].
+    pub(super) fn into_error(self, why_not_renewed: String) -> CliError {
+        CliError::Lost(match self {
+            Self::NotRenewed => why_not_renewed,
+            Self::Paused => "pawl was stopped or blocked until the deadline".into(),
+            Self::GuardDied => "the pawl process that enforces the deadline has died".into(),
+            Self::Reported(cause) => cause,
+        })
+    }
+}
+
 /// The state of the guard process. Dropping it kills all descendants.
 struct Guard<'a> {
     config: &'a GuardConfig,
     sidecar: &'a SidecarClient<'a>,
     stream: EventStream<'a>,
-    /// The pipe that keeps a private sidecar alive.
-    keepalive: Option<OwnedFd>,
+    /// The pipe that keeps a private sidecar alive, and a step's sockets that keep its lease.
+    keepalives: Vec<OwnedFd>,
     signals: SignalQueue,
     wrapper: WrapperLink,
     descendants: Descendants,
@@ -175,7 +202,7 @@ pub(super) fn run_guard(wrapper: Pid) -> Result<(), CliError> {
     // The wrapper has sent the configuration before it started this process.
     let channel: Channel = helper::parent_socket()?;
     let (config, mut fds): (GuardConfig, _) = channel.receive()?;
-    let keepalive = fds.drain(fds.len().min(3)..).next();
+    let keepalives = fds.split_off(fds.len().min(3));
     let [wrapper_end, stdin, socket] = <[OwnedFd; 3]>::try_from(fds)
         .map_err(|_| io::Error::other("the guard did not receive its file descriptors"))?;
     let sidecar = SidecarClient::for_running_sidecar(&config.sidecar)?;
@@ -187,7 +214,7 @@ pub(super) fn run_guard(wrapper: Pid) -> Result<(), CliError> {
         config: &config,
         sidecar: &sidecar,
         stream,
-        keepalive,
+        keepalives,
         signals,
         wrapper: WrapperLink {
             pid: wrapper,
@@ -328,8 +355,7 @@ impl Guard<'_> {
                 self.record_loss(LockLoss::Reported(detail));
             }
             StreamEvent::Failed(_) => {
-                let reason = "the sidecar closed the connection";
-                self.record_loss(LockLoss::Reported(reason.into()));
+                self.record_loss(LockLoss::stream_closed());
 
                 // If the sidecar is still running, it released the lease when the stream closed.
                 // Otherwise the backend keeps the key locked until the deadline.
@@ -415,7 +441,7 @@ impl Guard<'_> {
         let mut inherited = Vec::new();
         if self.config.command_inherits_lease {
             inherited.push(self.stream.socket());
-            inherited.extend(self.keepalive.as_ref().map(AsFd::as_fd));
+            inherited.extend(self.keepalives.iter().map(AsFd::as_fd));
         }
 
         match self.gate.take_if(|_| !self.status.is_stopping()) {

@@ -16,11 +16,12 @@ use std::{
 
 use rustix::process::{Pid, getpid};
 
-use super::{command, guard, platform, witness};
+use super::{command, guard, platform, steps, witness};
 use crate::error::CliError;
 
 pub(super) const EXEC_ROLE: &str = "__exec";
 pub(super) const GUARD_ROLE: &str = "__guard";
+pub(super) const HOLDER_ROLE: &str = "__holder";
 pub(super) const WITNESS_ROLE: &str = "__witness";
 
 /// Runs the helper that the arguments select, and returns its exit code. Returns `None` if this is
@@ -33,6 +34,7 @@ pub(crate) fn try_run(mut args: impl Iterator<Item = OsString>) -> Option<Result
     let result = match role.to_str()? {
         EXEC_ROLE => command::exec_command(parent),
         GUARD_ROLE => guard::run_guard(parent),
+        HOLDER_ROLE => return Some(steps::run_holder(args)),
         WITNESS_ROLE => witness::run_witness(),
         _ => return None,
     };

@@ -9,17 +9,18 @@ use std::{thread, time::Duration};
 use pawl_lock::Instant;
 use serde::{Deserialize, Serialize};
 
+use super::stream::EventStream;
 use crate::{
     clock::{self, POLL_INTERVAL},
     error::CliError,
-    sidecar::SidecarClient,
+    sidecar::{RESPONSE_TIMEOUT, SidecarClient},
 };
 
 /// The maximum time to wait for the response to a request about the lease.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The payload of the `granted` event.
-#[derive(Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct GrantedPayload {
     lease_id: String,
@@ -44,7 +45,7 @@ impl GrantedPayload {
 }
 
 /// The times in a grant, or in the response to a request about the lease.
-#[derive(Clone, Copy, Deserialize)]
+#[derive(Clone, Copy, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 struct LeaseTimes {
     ttl_ms: u64,
@@ -130,13 +131,40 @@ impl HeldLease {
     /// Fetches the current deadline from the sidecar. If that fails, the deadline is unchanged. A
     /// loss is reported through the event stream instead.
     pub(super) fn refresh(&mut self, sidecar: &SidecarClient<'_>, timeout: Duration) {
-        let sent_at = clock::now();
-        if let Ok(state) = sidecar.get(&self.path(), timeout)
-            && let Ok(times) = serde_json::from_value(state)
-        {
-            self.extend(times, sent_at);
-        }
+        let _ = self.try_refresh(sidecar, timeout);
         self.refreshed_at = clock::now();
+    }
+
+    fn try_refresh(
+        &mut self,
+        sidecar: &SidecarClient<'_>,
+        timeout: Duration,
+    ) -> Result<(), CliError> {
+        let sent_at = clock::now();
+        let state = sidecar.get(&self.path(), timeout)?;
+        let times = serde_json::from_value(state)
+            .map_err(|error| sidecar.unreachable_error(error.into()))?;
+        self.extend(times, sent_at);
+        self.refreshed_at = clock::now();
+        Ok(())
+    }
+
+    /// Starts following a lease that another process holds. Returns a stream that reports its loss.
+    pub(super) fn watch<'a>(
+        &mut self,
+        sidecar: &'a SidecarClient<'a>,
+    ) -> Result<EventStream<'a>, CliError> {
+        let timeout = self.period.clamp(REQUEST_TIMEOUT, RESPONSE_TIMEOUT);
+        let stream = EventStream::watch(sidecar, &format!("{}/events", self.path()), timeout)?;
+        self.try_refresh(sidecar, timeout)?;
+        Ok(stream)
+    }
+
+    /// Fails unless the lease is known to have been valid until now.
+    pub(super) fn confirm(&mut self, sidecar: &SidecarClient<'_>) -> Result<(), CliError> {
+        let now = clock::now();
+        let response = self.try_refresh(sidecar, REQUEST_TIMEOUT);
+        self.check_valid_at(now, response)
     }
 
     /// Returns whether the sidecar responds to a request about the lease within
@@ -156,11 +184,22 @@ impl HeldLease {
     /// Releases the lease after the command has exited. Fails unless the lease is known to have
     /// been valid until then.
     pub(super) fn release(&self, sidecar: &SidecarClient<'_>) -> Result<(), CliError> {
-        let is_before_deadline = clock::now() < self.deadline;
-        match sidecar.delete(&self.path(), REQUEST_TIMEOUT) {
-            Ok(_) => Ok(()),
+        let now = clock::now();
+        let response = sidecar.delete(&self.path(), REQUEST_TIMEOUT);
+        self.check_valid_at(now, response.map(drop))
+    }
+
+    /// Interprets the response to a request that was sent at `sent_at`. Without one, the deadline
+    /// decides.
+    fn check_valid_at(
+        &self,
+        sent_at: Instant,
+        response: Result<(), CliError>,
+    ) -> Result<(), CliError> {
+        match response {
+            Ok(()) => Ok(()),
             Err(lost @ CliError::Lost(_)) => Err(lost),
-            Err(_) if is_before_deadline => Ok(()),
+            Err(_) if sent_at < self.deadline => Ok(()),
             Err(error) => Err(CliError::Lost(error.to_string())),
         }
     }

@@ -19,39 +19,21 @@ use crate::{
     sidecar::SidecarOptions,
 };
 
+pub(super) const DEFAULT_KILL_AFTER: &str = "10s";
+
 /// The options of `pawl run`. Those that `flock` has too accept all of its spellings.
 #[derive(Debug, clap::Args)]
 #[command(args_override_self = true)]
-#[command(group = ArgGroup::new("once").conflicts_with_all(["shared", "standby"]))]
-#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
+#[command(group = ArgGroup::new("once").conflicts_with_all(["shared", "permits", "standby"]))]
+#[command(mut_arg("guarded_database", |guard| guard.conflicts_with_all(["shared", "permits"])))]
 pub(crate) struct RunOptions {
-    /// Fail instead of waiting if another owner holds the key. If the holder appears to be dead,
-    /// wait for up to two ttls plus the lock delay, and then exit with 69
-    #[arg(short, long, aliases = ["nb", "nonblocking"], conflicts_with = "standby")]
-    nonblock: bool,
-    /// Wait at most this long, such as 10m, even during an outage; a bare number is seconds.
-    /// Default: no limit
-    #[arg(short, long, visible_alias = "timeout", value_name = "DURATION", value_parser = duration::parse, conflicts_with = "standby")]
-    pub(super) wait: Option<Duration>,
-    /// Take a shared lock, which several owners can hold at the same time
-    #[arg(short, long, conflicts_with = "min_hold")]
-    pub(super) shared: bool,
-    /// Take an exclusive lock, which is the default
-    #[arg(short = 'x', short_alias = 'e', long, overrides_with = "shared")]
-    exclusive: bool,
-    /// Take one of N permits, so that at most N commands run at a time. The command gets its
-    /// permit's number, from 0 to N-1, in PAWL_PERMIT
-    #[arg(short = 'j', long, value_name = "N", conflicts_with_all = ["shared", "once"])]
-    pub(super) permits: Option<PermitCount>,
+    #[command(flatten)]
+    pub(super) lock: LockOptions,
     /// The exit code if another owner holds the key, instead of 75
     #[arg(short = 'E', long, value_name = "CODE")]
     pub(super) conflict_exit_code: Option<u8>,
-    /// Release the key as soon as the command exits, and leave its background processes running.
-    /// The command does not inherit the lease
-    #[arg(short = 'o', long)]
-    pub(super) close: bool,
     /// If the lock is lost, wait for it again and restart the command
-    #[arg(long)]
+    #[arg(long, conflicts_with_all = ["nonblock", "wait"])]
     pub(super) standby: bool,
     /// Skip the command if it has already succeeded in the current period. Days, weeks and months
     /// follow the local date
@@ -63,26 +45,49 @@ pub(crate) struct RunOptions {
     /// How long --once-per and --once-for remember a success. Default and maximum: 400d
     #[arg(long, value_name = "DURATION", value_parser = duration::parse, requires = "once")]
     pub(super) keep: Option<Duration>,
+    /// Send the stop signal after this long, KILL after --kill-after, and exit with 124
+    #[arg(long, value_name = "DURATION", value_parser = time_limit::parse)]
+    pub(super) max_hold: Option<Duration>,
+    /// Run the command under the lock of `pawl acquire`, which PAWL_LEASE names. Omit the key, and
+    /// put -- before the command. Only -c, -o, --guard, --stop-signal and --kill-after apply
+    // With this flag, the arguments are parsed as `StepOptions` instead.
+    #[arg(long)]
+    lease: bool,
+    /// The key to lock
+    #[arg(value_parser = parse_key)]
+    pub(super) key: Key,
+    #[command(flatten)]
+    pub(super) command: CommandOptions,
+    #[command(flatten)]
+    pub(super) sidecar: SidecarOptions,
+}
+
+/// The options that say which lock to take, and how long to wait for it.
+#[derive(Debug, Default, clap::Args)]
+#[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
+pub(super) struct LockOptions {
+    /// Fail instead of waiting if another owner holds the key. If the holder appears to be dead,
+    /// wait for up to two ttls plus the lock delay, and then exit with 69
+    #[arg(short, long, aliases = ["nb", "nonblocking"])]
+    nonblock: bool,
+    /// Wait at most this long, such as 10m, even during an outage; a bare number is seconds.
+    /// Default: no limit
+    #[arg(short, long, visible_alias = "timeout", value_name = "DURATION", value_parser = duration::parse)]
+    pub(super) wait: Option<Duration>,
+    /// Take a shared lock, which several owners can hold at the same time
+    #[arg(short, long, conflicts_with = "min_hold")]
+    pub(super) shared: bool,
+    /// Take an exclusive lock, which is the default
+    #[arg(short = 'x', short_alias = 'e', long, overrides_with = "shared")]
+    exclusive: bool,
+    /// Take one of N permits, so that at most N commands run at a time. The command gets its
+    /// permit's number, from 0 to N-1, in PAWL_PERMIT
+    #[arg(short = 'j', long, value_name = "N", conflicts_with = "shared")]
+    pub(super) permits: Option<PermitCount>,
     /// Keep the key locked for at least this long after the grant, even if the command exits
     /// earlier
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     pub(super) min_hold: Option<Duration>,
-    /// Send the stop signal after this long, KILL after --kill-after, and exit with 124
-    #[arg(long, value_name = "DURATION", value_parser = time_limit::parse)]
-    pub(super) max_hold: Option<Duration>,
-    /// Pass the key and the fencing token on the command's database connections, for the SQL from
-    /// `pawl guard` to check. For postgres, this extends PGOPTIONS
-    #[arg(long = "guard", value_name = "DATABASE", conflicts_with_all = ["shared", "permits"])]
-    pub(super) guarded_database: Option<GuardedDatabase>,
-    /// The signal that stops the command instead of TERM, such as QUIT for nginx. It also
-    /// interrupts a run, as TERM, INT and HUP do. If the option is repeated, the first signal is
-    /// sent
-    #[arg(long = "stop-signal", value_name = "SIGNAL", value_parser = signals::parse)]
-    stop_signals: Vec<Signal>,
-    /// How long to wait before sending KILL: after --max-hold, or after sending TERM to the
-    /// command's leftover processes
-    #[arg(long, default_value = "10s", value_name = "DURATION", value_parser = duration::parse)]
-    pub(super) kill_after: Duration,
     /// The holder's name, as others see it. Default: USER@HOST:PID
     #[arg(long, value_name = "NAME")]
     owner: Option<Owner>,
@@ -95,6 +100,28 @@ pub(crate) struct RunOptions {
     /// Also print where the locks are stored
     #[arg(long, overrides_with = "quiet")]
     pub(super) verbose: bool,
+}
+
+/// The command, and how it is run and stopped.
+#[derive(Debug, Default, clap::Args)]
+pub(super) struct CommandOptions {
+    /// Release the key as soon as the command exits, and leave its background processes running.
+    /// The command does not inherit the lease
+    #[arg(short = 'o', long)]
+    pub(super) close: bool,
+    /// Pass the key and the fencing token on the command's database connections, for the SQL from
+    /// `pawl guard` to check. For postgres, this extends PGOPTIONS
+    #[arg(long = "guard", value_name = "DATABASE")]
+    pub(super) guarded_database: Option<GuardedDatabase>,
+    /// The signal that stops the command instead of TERM, such as QUIT for nginx. It also
+    /// interrupts a run, as TERM, INT and HUP do. If the option is repeated, the first signal is
+    /// sent
+    #[arg(long = "stop-signal", value_name = "SIGNAL", value_parser = signals::parse)]
+    stop_signals: Vec<Signal>,
+    /// How long to wait before sending KILL: after --max-hold, or after sending TERM to the
+    /// command's leftover processes
+    #[arg(long, default_value = DEFAULT_KILL_AFTER, value_name = "DURATION", value_parser = duration::parse)]
+    pub(super) kill_after: Duration,
     /// Run this command line with /bin/sh, instead of COMMAND
     #[arg(
         short = 'c',
@@ -103,9 +130,6 @@ pub(crate) struct RunOptions {
         conflicts_with = "words"
     )]
     line: Option<OsString>,
-    /// The key to lock
-    #[arg(value_parser = parse_key)]
-    pub(super) key: Key,
     /// The command and its arguments. Its environment includes PAWL_FENCING_TOKEN, PAWL_KEY and,
     /// if they apply, PAWL_OCCURRENCE and PAWL_PERMIT
     #[arg(
@@ -114,12 +138,10 @@ pub(crate) struct RunOptions {
         required_unless_present = "line"
     )]
     words: Vec<OsString>,
-    #[command(flatten)]
-    pub(super) sidecar: SidecarOptions,
 }
 
 /// Parses the key. An invisible character would silently select another lock.
-fn parse_key(text: &str) -> Result<Key, String> {
+pub(super) fn parse_key(text: &str) -> Result<Key, String> {
     let key = Key::try_new(text).map_err(|error| error.to_string())?;
     match key.stray_character() {
         Some(stray) => Err(format!("a segment {stray}; remove that")),
@@ -127,7 +149,39 @@ fn parse_key(text: &str) -> Result<Key, String> {
     }
 }
 
+impl CommandOptions {
+    /// Returns the options for a lease whose commands are not known yet.
+    pub(super) fn with_kill_after(kill_after: Duration) -> Self {
+        Self {
+            kill_after,
+            ..Self::default()
+        }
+    }
+}
+
 impl RunOptions {
+    /// Returns the options of a plain run, which has no occurrence and is no standby.
+    pub(super) const fn new(
+        key: Key,
+        lock: LockOptions,
+        command: CommandOptions,
+        sidecar: SidecarOptions,
+    ) -> Self {
+        Self {
+            lock,
+            conflict_exit_code: None,
+            standby: false,
+            once_per: None,
+            occurrence: None,
+            keep: None,
+            max_hold: None,
+            lease: false,
+            key,
+            command,
+            sidecar,
+        }
+    }
+
     /// Derives the occurrence from `--once-per`. This happens only at the start, so a caller that
     /// waits past midnight keeps its occurrence. Fails if a run could be marked although it failed.
     pub(super) fn resolve_occurrence(&mut self) -> Result<(), CliError> {
@@ -135,7 +189,12 @@ impl RunOptions {
             self.occurrence = Some(period.current()?);
         }
 
-        let line = self.line.as_deref().unwrap_or_default().to_string_lossy();
+        let line = self
+            .command
+            .line
+            .as_deref()
+            .unwrap_or_default()
+            .to_string_lossy();
         if self.occurrence.is_some() && super::pipeline::has_pipeline(&line) {
             return Err(CliError::Usage(format!(
                 "/bin/sh ignores a failure inside a pipeline, so the run would be marked as done; \
@@ -148,20 +207,20 @@ impl RunOptions {
 
     /// Returns whether the caller gives up when the key is held. As in `flock`, `-w 0` means `-n`.
     pub(super) fn skips_if_held(&self) -> bool {
-        self.nonblock || self.wait == Some(Duration::ZERO)
+        self.lock.nonblock || self.lock.wait == Some(Duration::ZERO)
     }
 
     /// Returns the program to run, followed by its arguments.
     pub(super) fn argv(&self) -> Vec<OsString> {
-        match &self.line {
+        match &self.command.line {
             Some(line) => vec!["/bin/sh".into(), "-c".into(), line.clone()],
-            None => self.words.clone(),
+            None => self.command.words.clone(),
         }
     }
 
     /// Returns the holder's name, or `None` if the default would not be a valid one.
     pub(super) fn owner(&self) -> Option<Owner> {
-        self.owner.clone().or_else(|| {
+        self.lock.owner.clone().or_else(|| {
             let mut names = ["USER", "LOGNAME"].into_iter().flat_map(env::var);
             let user = names.find(|name| !name.is_empty());
             let user = user.unwrap_or_else(|| getuid().as_raw().to_string());
@@ -173,20 +232,24 @@ impl RunOptions {
     pub(super) fn time_limit(&self) -> Option<TimeLimit> {
         Some(TimeLimit {
             stop_after: self.max_hold?,
-            kill_after: self.kill_after,
+            kill_after: self.command.kill_after,
         })
     }
 
     /// Returns the signal that asks the command to exit.
     pub(super) fn stop_signal(&self) -> Signal {
-        self.stop_signals.first().copied().unwrap_or(Signal::TERM)
+        self.command
+            .stop_signals
+            .first()
+            .copied()
+            .unwrap_or(Signal::TERM)
     }
 
     /// Returns the signals that interrupt a run.
     fn interrupting_signals(&self) -> impl Iterator<Item = Signal> {
         // A leader is usually a server, and many servers reload their configuration on HUP.
         let hangup = (!self.standby).then_some(Signal::HUP);
-        let named = self.stop_signals.iter().copied();
+        let named = self.command.stop_signals.iter().copied();
         named.chain([Signal::TERM, Signal::INT]).chain(hangup)
     }
 
@@ -212,7 +275,7 @@ impl RunOptions {
 
     /// Prints a progress message as [`warn`] does, unless `--quiet` is set.
     pub(super) fn report(&self, line: impl Display) {
-        if !self.quiet {
+        if !self.lock.quiet {
             warn(line);
         }
     }

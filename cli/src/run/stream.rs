@@ -1,16 +1,24 @@
 //! The stream of server-sent events through which the lease is acquired and held.
 
-use std::os::fd::{AsFd, BorrowedFd};
+use std::{
+    io::ErrorKind,
+    os::fd::{AsFd, BorrowedFd},
+    time::Duration,
+};
 
 use rustix::net::{Shutdown, shutdown};
 use serde_json::Value;
 
 use super::lease::GrantedPayload;
 use crate::{
+    clock,
     error::CliError,
+    poll,
     show::plain_text,
     sidecar::{PendingResponse, SidecarClient},
 };
+
+pub(super) const MEDIA_TYPE: &str = "text/event-stream";
 
 /// The reasons for a loss after which the sidecar keeps the key closed for the `notice` period.
 const REASONS_WITH_NOTICE: [&str; 4] = ["draining", "policy_removed", "max_hold", "broken"];
@@ -45,6 +53,27 @@ impl<'a> EventStream<'a> {
             sidecar,
             response,
             has_ended: false,
+        }
+    }
+
+    /// Opens the stream at `path`, which only watches a lease, and waits for its first event.
+    pub(super) fn watch(
+        sidecar: &'a SidecarClient<'a>,
+        path: &str,
+        timeout: Duration,
+    ) -> Result<Self, CliError> {
+        let timeout_at = clock::now().saturating_add(timeout);
+        let mut response = sidecar.send("GET", path, MEDIA_TYPE, "", timeout)?;
+
+        loop {
+            // Read the clock first, so that a response that arrived during a pause is no timeout.
+            let remaining = clock::time_until(timeout_at);
+            if let Some(first) = response.try_block(sidecar) {
+                return first.map(|_| Self::new(sidecar, response));
+            } else if remaining.is_zero() {
+                return Err(sidecar.unreachable_error(ErrorKind::TimedOut.into()));
+            }
+            poll::wait_readable(&[response.as_fd()], remaining)?;
         }
     }
 

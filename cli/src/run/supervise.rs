@@ -30,10 +30,6 @@ use crate::{
     sidecar::{PrivateSidecar, SidecarClient},
 };
 
-// Reasons for losing the lock, as they are shown to the user.
-const PAUSED_REASON: &str = "pawl was stopped or blocked until the deadline";
-const GUARD_DIED_REASON: &str = "the pawl process that enforces the deadline has died";
-
 /// How long leftovers may run before they are reported. Many exit a moment after the command.
 const LEFTOVER_REPORT_DELAY: Duration = Duration::from_millis(500);
 /// The maximum time to wait for a response of the witness.
@@ -88,8 +84,7 @@ pub(super) fn supervise(
     })?;
     let was_killed = status.was_killed();
     if let Some(limit) = options.max_hold
-        && status.is_timed_out
-        && !matches!(status.loss, Some(LockLoss::Reported(_)))
+        && status.has_reached_max_hold()
     {
         if !was_killed {
             // The outcome is the same if the lease has reached its end in the meantime.
@@ -130,16 +125,12 @@ fn release_after_loss(sidecar: &SidecarClient<'_>, status: GuardStatus) -> CliEr
     }
 
     let cause = lease.give_up(sidecar);
-    match loss {
-        Some(LockLoss::NotRenewed) => CliError::Lost(cause),
-        Some(LockLoss::GuardDied) => CliError::Lost(GUARD_DIED_REASON.into()),
-        _ => CliError::Lost(PAUSED_REASON.into()),
-    }
+    loss.unwrap_or(LockLoss::Paused).into_error(cause)
 }
 
 /// Runs the command, and returns the guard's last status. When this returns, even with an error,
 /// none of the command's processes remains, except as in [`TermStage::Finished`].
-fn run_command(
+pub(super) fn run_command(
     options: &RunOptions,
     sidecar: &SidecarClient<'_>,
     grant: &mut Grant<'_>,
@@ -172,7 +163,7 @@ fn set_environment(
     ]);
     sidecar.set_environment(guard);
 
-    let database = options.guarded_database;
+    let database = options.command.guarded_database;
     guard.envs(database.map(|database| database.env_var(&grant.key, grant.fencing_token)));
 
     let occurrence = options.occurrence.as_ref().map(Occurrence::as_str);
@@ -204,8 +195,8 @@ impl<'a> CommandSupervisor<'a> {
         let config = GuardConfig {
             sidecar: sidecar.options_for_child(),
             lease: grant.lease.clone(),
-            command_inherits_lease: !options.close,
-            kill_after: options.kill_after,
+            command_inherits_lease: !options.command.close,
+            kill_after: options.command.kill_after,
             stop_signal: options.stop_signal().as_raw(),
             time_limit: grant.time_limit,
         };
@@ -214,6 +205,7 @@ impl<'a> CommandSupervisor<'a> {
         let stdin = io::stdin();
         let mut fds = vec![channel.as_fd(), stdin.as_fd(), grant.stream.socket()];
         fds.extend(sidecar.private.as_ref().map(PrivateSidecar::keepalive));
+        fds.extend(grant.keepalives.iter().map(AsFd::as_fd));
         channel.send(&config, &fds)?;
 
         let mut guard = helper::command(helper::GUARD_ROLE, guard_end.try_clone()?);
@@ -378,7 +370,7 @@ impl<'a> CommandSupervisor<'a> {
             return;
         };
 
-        let may_keep_running = (exit == CommandExit::SUCCESS || self.options.close)
+        let may_keep_running = (exit == CommandExit::SUCCESS || self.options.command.close)
             && !self.status.is_stopping()
             && !self.options.standby
             && !self.options.is_interrupted_by(self.signals.seen);
@@ -389,7 +381,7 @@ impl<'a> CommandSupervisor<'a> {
                 self.send_order(&GuardOrder::EndLeftovers);
                 TermStage::EndingLeftovers
             }
-            _ if self.options.close || self.status.has_only_helpers => TermStage::Finished,
+            _ if self.options.command.close || self.status.has_only_helpers => TermStage::Finished,
             TermStage::AwaitingLeftovers { report_at } => {
                 if report_at.is_none_or(|report_at| clock::now() < report_at) {
                     return;

@@ -1,6 +1,10 @@
 //! Requests the lease, and waits until it is granted.
 
-use std::{io::ErrorKind, os::fd::AsFd, time::Duration};
+use std::{
+    io::ErrorKind,
+    os::fd::{AsFd, OwnedFd},
+    time::Duration,
+};
 
 use pawl_lock::{Instant, Owner, Ttl, permit::PermitCount};
 use rustix::process::{WaitOptions, wait};
@@ -11,7 +15,7 @@ use super::{
     lease::{GrantedPayload, HeldLease},
     nesting, options,
     signals::SignalQueue,
-    stream::{EventStream, StreamEvent},
+    stream::{self, EventStream, StreamEvent},
     time_limit::{StopSchedule, TimeLimit},
 };
 use crate::{
@@ -69,13 +73,15 @@ impl WaitLimit {
     }
 }
 
-/// A lease that has just been granted, and the stream that holds it.
+/// A lease that has just been granted, and the stream that holds it. A step's stream only watches it.
 pub(super) struct Grant<'a> {
     pub(super) payload: GrantedPayload,
     pub(super) lease: HeldLease,
     pub(super) stream: EventStream<'a>,
     /// When `--max-hold` ends the command.
     pub(super) time_limit: Option<StopSchedule>,
+    /// The descriptors that keep a step's lease for as long as any process has them.
+    pub(super) keepalives: Vec<OwnedFd>,
 }
 
 impl Drop for Grant<'_> {
@@ -124,10 +130,10 @@ impl<'a> LeaseWaiter<'a> {
         limit: WaitLimit,
     ) -> Self {
         let mut backoff = sidecar.backoff();
-        if options.standby || options.wait.is_some() {
+        if options.standby || options.lock.wait.is_some() {
             backoff.max_outage = Duration::MAX;
         }
-        if options.verbose {
+        if options.lock.verbose {
             options.report(format_args!("using {}", sidecar.describe_location()));
         }
 
@@ -241,6 +247,7 @@ impl<'a> LeaseWaiter<'a> {
             time_limit: time_limit.map(|limit| limit.schedule(payload.granted_at(sent_at))),
             payload,
             stream,
+            keepalives: Vec::new(),
         }
     }
 
@@ -272,10 +279,10 @@ impl<'a> LeaseWaiter<'a> {
         };
         let mut body = json!({
             "wait": wait,
-            "mode": if options.shared { "shared" } else { "exclusive" },
+            "mode": if options.lock.shared { "shared" } else { "exclusive" },
             "owner": options.owner().as_ref().map(Owner::as_str),
-            "ttl": options.ttl.map(duration::format),
-            "minHold": options.min_hold.map(duration::format),
+            "ttl": options.lock.ttl.map(duration::format),
+            "minHold": options.lock.min_hold.map(duration::format),
             "maxHold": self.max_hold.map(duration::format),
             "renew": "auto",
             // Request the longest notice (the time for which the key stays closed after a `lost`
@@ -289,7 +296,7 @@ impl<'a> LeaseWaiter<'a> {
         if options.skips_if_held() {
             body["skipIfHeld"] = true.into();
         }
-        if let Some(permits) = options.permits {
+        if let Some(permits) = options.lock.permits {
             body["permits"] = permits.get().into();
         }
 
@@ -301,9 +308,14 @@ impl<'a> LeaseWaiter<'a> {
         }
 
         let path = sidecar.key_path(collection, &options.key);
-        let accept = "text/event-stream";
         let timeout = self.limit.clamp(RESPONSE_TIMEOUT);
-        sidecar.send("POST", &path, accept, &body.to_string(), timeout)
+        sidecar.send(
+            "POST",
+            &path,
+            stream::MEDIA_TYPE,
+            &body.to_string(),
+            timeout,
+        )
     }
 
     /// Sends the lookup if it is due, and returns its result once there is one.
@@ -349,7 +361,7 @@ impl<'a> LeaseWaiter<'a> {
         // The state is only that of permit 0, which says nothing about the others.
         self.report(
             WaitState::Queued,
-            &match self.options.permits.map(PermitCount::get) {
+            &match self.options.lock.permits.map(PermitCount::get) {
                 Some(count @ 2..) => format!("waiting{position} for one of {count} permits"),
                 _ => format!("waiting{position}: {}", show::describe_key(&state)),
             },
@@ -441,7 +453,7 @@ impl<'a> LeaseWaiter<'a> {
         // A wrong server or prefix excludes nobody, so name them before the first message.
         if let Some(location) = &self.sidecar.location
             && self.report_at == Instant::default()
-            && !self.options.verbose
+            && !self.options.lock.verbose
         {
             self.options.report(format_args!("using {location}"));
         }

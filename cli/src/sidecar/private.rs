@@ -228,7 +228,7 @@ fn check_version(sidecar: &str, own: &str) -> Result<(), CliError> {
 
 /// Opens the file of a socket, if this system can connect to it through [`proc_path`].
 #[cfg(target_os = "linux")]
-fn pin_socket(path: &Path) -> Option<OwnedFd> {
+pub(super) fn pin_socket(path: &Path) -> Option<OwnedFd> {
     use rustix::fs::{Mode, OFlags, open};
 
     // In the `/proc` of another PID namespace, this process's id would name a stranger.
@@ -243,12 +243,12 @@ fn pin_socket(path: &Path) -> Option<OwnedFd> {
 }
 
 #[cfg(target_os = "macos")]
-const fn pin_socket(_path: &Path) -> Option<OwnedFd> {
+pub(super) const fn pin_socket(_path: &Path) -> Option<OwnedFd> {
     None
 }
 
 /// Returns the path under which this process and its children find one of its open files.
-fn proc_path(file: &OwnedFd) -> String {
+pub(super) fn proc_path(file: &OwnedFd) -> String {
     format!("/proc/{}/fd/{}", process::id(), file.as_raw_fd())
 }
 

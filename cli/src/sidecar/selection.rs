@@ -10,7 +10,10 @@
 //!   for another sidecar. An inner run recognizes that value, and does not take it for the user's
 //!   choice.
 
-use std::process::Command;
+use std::{
+    hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
+    process::Command,
+};
 
 use serde::{Deserialize, Serialize};
 
@@ -42,7 +45,7 @@ pub(super) enum SelectedSidecar {
 }
 
 /// The private sidecar of an enclosing run that has taken its backend from `PAWL_BACKEND`.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 pub(super) struct OuterSidecar {
     pub(super) url: String,
     /// The server and the prefix.
@@ -157,6 +160,12 @@ impl SidecarOptions {
         let lines = lines.map(str::to_owned);
         lines.chain(self.policy_fields.iter().cloned()).collect()
     }
+}
+
+/// Returns a digest of the variables that an [`OuterSidecar`] stands for or replaces.
+pub(super) fn variables_digest() -> u64 {
+    let values = [BACKEND_VARIABLE, SET_VARIABLE, URL_VARIABLE, OUTER_VARIABLE].map(variable);
+    BuildHasherDefault::<DefaultHasher>::new().hash_one(values)
 }
 
 /// Returns the value of `PAWL_URL`, unless an outer run has set it.

@@ -19,3 +19,4 @@ mod plugin;
 mod refusals;
 mod run;
 mod show;
+mod steps;

@@ -14,4 +14,5 @@ mod refusals;
 mod servers;
 mod show;
 mod signals;
+mod steps;
 mod terminal;
