@@ -1,15 +1,16 @@
-//! `--check DIR`: reports which policies can be served, and what is wrong with the others.
+//! `--check`: reports which policies can be served, and what is wrong with the others.
 //!
-//! It loads the files into an engine just as a running sidecar does, so both reach the same result.
+//! It loads them into an engine just as a running sidecar does, so both reach the same result.
 
 use std::{
-    fmt::Write as _,
+    collections::BTreeMap,
     io::{self, Write as _},
+    path::{Path, PathBuf},
     process::ExitCode,
     time::Duration,
 };
 
-use futures::future::join;
+use futures::{StreamExt as _, future::join, stream};
 use pawl_crds::conditions::BACKEND_READY;
 use pawl_kit::{
     admin::{Readiness, StatusSource},
@@ -19,46 +20,100 @@ use pawl_kit::{
 use prometheus::Registry;
 use serde_json::Value;
 
+use self::{manifests::Manifests, report::Report};
 use crate::{
-    cli::{CheckScope, SidecarConfig},
+    cli::{CheckScope, PolicySource, SidecarConfig},
     engine::{self, Engine, ShutdownOptions},
     metrics::Metrics,
-    policy::{BuiltinBackends, PolicyDirectory, PolicyReloader},
+    policy::{BuiltinBackends, PolicyDirectory, PolicyFile, PolicyReloader},
 };
+
+mod documents;
+mod manifests;
+mod report;
 
 /// How long to wait for all backends to respond. It is longer than the timeout of any single
 /// backend call.
 const BACKEND_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often to poll the status while waiting for the backends.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+/// How many groups of policies wait for their backends at the same time.
+const MAX_CONCURRENT_GROUPS: usize = 8;
 
-/// Checks the policies in `directory` and prints a line for each file. The exit code is 0 if every
-/// file can be served and, with [`CheckScope::Backends`], every backend grants locks.
+/// Checks the policies and prints a line for each. The exit code is 0 if there is a policy, all are
+/// valid and, with [`CheckScope::Backends`], every backend grants locks.
 ///
 /// Must run in a [`tokio::runtime::LocalRuntime`] or a [`tokio::task::LocalSet`].
-pub async fn run(config: SidecarConfig, directory: PolicyDirectory, scope: CheckScope) -> ExitCode {
-    let result = match directory.read() {
-        Ok(_) => collect_status(config, directory, scope).await,
-        Err(error) => Err(format!("cannot read the policy directory: {error}")),
+pub async fn run(config: &SidecarConfig, scope: CheckScope) -> ExitCode {
+    let result = match &config.policies {
+        PolicySource::Manifests(paths) => check_manifests(config, paths, scope).await,
+        PolicySource::Directory(path) => check_policy_directory(config, path, scope).await,
+        _ => Err("there are no files to check".into()),
     };
-    let (text, all_passed) = match result {
-        Ok(status) => format_report(&status, scope),
+    let (text, has_passed) = match result {
+        Ok(report) => (report.to_string(), report.has_passed()),
         Err(problem) => (problem + "\n", false),
     };
 
     // If stdout is closed, the exit code still reports the result.
     let _ = io::stdout().write_all(text.as_bytes());
-    if all_passed {
+    if has_passed {
         ExitCode::SUCCESS
     } else {
         ExitCode::FAILURE
     }
 }
 
+/// Checks a directory exactly as `--policies` reads it.
+async fn check_policy_directory(
+    config: &SidecarConfig,
+    path: &Path,
+    scope: CheckScope,
+) -> Result<Report, String> {
+    let files = PolicyDirectory::new(path).read();
+    let files = files.map_err(|error| format!("cannot read the policy directory: {error}"))?;
+
+    let mut report = Report::default();
+    report.add_status(&collect_status(config, files, scope).await?, scope);
+    Ok(report)
+}
+
+async fn check_manifests(
+    config: &SidecarConfig,
+    paths: &[PathBuf],
+    scope: CheckScope,
+) -> Result<Report, String> {
+    // The program that writes to standard input may be slower than the watchdog allows.
+    let inputs = paths.to_vec();
+    let manifests = tokio::task::spawn_blocking(move || Manifests::read(&inputs)).await;
+    let Manifests { groups, mut report } = manifests.map_err(|error| error.to_string())?;
+
+    let mut statuses = stream::iter(groups.into_values())
+        .map(|files| collect_status(config, files, scope))
+        .buffered(MAX_CONCURRENT_GROUPS);
+    while let Some(status) = statuses.next().await {
+        report.add_status(&status?, scope);
+    }
+
+    // Valid manifests are not always a valid policy directory.
+    let has_passed = report.has_passed();
+    for path in paths.iter().filter(|path| has_passed && path.is_dir()) {
+        if !check_policy_directory(config, path, CheckScope::Files)
+            .await?
+            .has_passed()
+        {
+            let note = "note: a sidecar with --policies would not serve all of this directory; \
+                        `--check --policies DIR` says why";
+            report.note(&path.to_string_lossy(), note);
+        }
+    }
+    Ok(report)
+}
+
 /// Loads the policies into an engine, and returns the document that `/status` would serve.
 async fn collect_status(
-    config: SidecarConfig,
-    directory: PolicyDirectory,
+    config: &SidecarConfig,
+    files: BTreeMap<String, PolicyFile>,
     scope: CheckScope,
 ) -> Result<Value, String> {
     let clock = Clock::system();
@@ -68,19 +123,22 @@ async fn collect_status(
     // do as a placeholder.
     let secrets = config
         .secrets
-        .or_else(|| (scope == CheckScope::Files).then(|| directory.path().to_owned()));
+        .clone()
+        .or_else(|| (scope == CheckScope::Files).then(|| ".".into()));
     let engine = Engine::new(engine::EngineConfig {
         opener: Box::new(
-            BuiltinBackends::new(&clock, config.identity.clone(), secrets).with_trust(config.trust),
+            BuiltinBackends::new(&clock, config.identity.clone(), secrets)
+                .with_trust(config.trust.clone()),
         ),
         clock,
-        identity: config.identity,
+        identity: config.identity.clone(),
         limits: config.limits,
         metrics: metrics.clone(),
         readiness: Readiness::new(),
     });
 
-    PolicyReloader::new(directory, engine.clone(), metrics).reload();
+    // The files have been read, so the reloader never uses its directory.
+    PolicyReloader::new(PolicyDirectory::new("."), engine.clone(), metrics).apply(Ok(files));
     let board = engine.status_board();
     if scope == CheckScope::Files {
         return Ok(board.status());
@@ -125,55 +183,4 @@ fn backend_ready_condition(policy: &Value) -> &Value {
     items(policy, "conditions")
         .find(|condition| condition["type"] == BACKEND_READY)
         .unwrap_or(&Value::Null)
-}
-
-/// Returns a report with a line for each file, and whether all files passed.
-fn format_report(status: &Value, scope: CheckScope) -> (String, bool) {
-    let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
-    let mut lines = Vec::new();
-    let mut all_passed = true;
-
-    for error in items(status, "faults") {
-        let file = text(&error["file"]);
-        let reason = text(&error["reason"]);
-        lines.push(format!(
-            "{file}: rejected ({reason}): {}",
-            text(&error["message"])
-        ));
-        all_passed = false;
-    }
-
-    for policy in items(status, "policies").filter(|policy| policy["state"] != "Refused") {
-        let file = text(&policy["file"]);
-        let name = text(&policy["name"]);
-        let backend = text(&policy["backend"]);
-        let mut line = format!("{file}: the policy {name} is valid; its backend is {backend}");
-
-        if scope == CheckScope::Backends {
-            let ready = backend_ready_condition(policy);
-            let is_ready = ready["status"] == "True";
-            all_passed &= is_ready;
-
-            let summary = if is_ready { "is ready" } else { "is not ready" };
-            let reason = text(&ready["reason"]);
-            let message = text(&ready["message"]);
-            // Writing to a String cannot fail.
-            let _ = write!(line, ", which {summary} ({reason}): {message}");
-
-            for finding in items(policy, "findings").filter(|finding| finding["isFatal"] == false) {
-                let reason = text(&finding["reason"]);
-                let message = text(&finding["message"]);
-                let _ = write!(line, "\n{file}: warning ({reason}): {message}");
-            }
-        }
-        lines.push(line);
-    }
-
-    if lines.is_empty() {
-        lines.push("no policies found: file names must end in .yaml, .yml or .json".to_owned());
-        all_passed = false;
-    }
-
-    lines.sort();
-    (lines.join("\n") + "\n", all_passed)
 }

@@ -55,8 +55,8 @@ Examples:
     pawl-sidecar --probe
 
   Validate policies, and optionally test their backends:
-    pawl-sidecar --check policies
-    pawl-sidecar --check policies --check-backends --secrets secrets
+    helm template shop ./chart | pawl-sidecar --check -
+    pawl-sidecar --check --policies policies --check-backends --secrets secrets
 
 Signals:
   SIGTERM or SIGINT starts a drain: acquires fail with 503, leases end after --drain-timeout (see
@@ -117,15 +117,17 @@ pub struct Args {
         help_heading = "Policies"
     )]
     identity: Option<String>,
-    /// Validate the policies in this directory, print the problems of each file, and exit without
-    /// serving
+    /// Validate the policies in these files and directories, or on standard input for `-`, and exit.
+    /// Documents of other kinds are skipped. Without a path, check that all of --policies can be
+    /// served
     #[arg(
         long,
         env = "PAWL_CHECK",
-        value_name = "DIR",
+        value_name = "PATH",
+        num_args = 0..,
         help_heading = "Policies"
     )]
-    check: Option<PathBuf>,
+    check: Option<Vec<PathBuf>>,
     /// With --check: also connect to the backends, as a sidecar does at startup, and print whether
     /// they grant locks
     #[arg(
@@ -260,7 +262,7 @@ pub enum CheckScope {
 pub struct SidecarConfig {
     /// If set, check the policies and exit instead of serving them.
     pub check: Option<CheckScope>,
-    /// Where the policies come from. With `check`, it is always a directory.
+    /// Where the policies come from. With `check`, it is a directory or manifests.
     pub policies: PolicySource,
     /// The directory that contains a subdirectory of secrets for each policy.
     pub secrets: Option<PathBuf>,
@@ -363,10 +365,7 @@ impl TryFrom<Args> for SidecarConfig {
             CheckScope::Files
         };
         let (policies, check) = match check {
-            Some(dir) => (
-                PolicySource::Directory(check_directory(CHECK, dir)?),
-                Some(scope),
-            ),
+            Some(paths) => (source_to_check(paths, policies)?, Some(scope)),
             None => (policies.into_source()?, None),
         };
 
@@ -407,6 +406,22 @@ impl TryFrom<Args> for SidecarConfig {
             },
         })
     }
+}
+
+/// Returns what `--check` reads: its own paths, or else the directory of `--policies`.
+fn source_to_check(
+    paths: Vec<PathBuf>,
+    policies: PolicySourceArgs,
+) -> Result<PolicySource, ConfigError> {
+    if !paths.is_empty() {
+        return Ok(PolicySource::Manifests(paths));
+    }
+    if policies.has_directory() {
+        return policies.into_source();
+    }
+
+    let remedy = "name files or directories, `-` for standard input, or add --policies";
+    Err(ConfigError::new(CHECK, "there is nothing to check", remedy))
 }
 
 /// Validates a directory path. It must not be a file, but it need not exist yet, because a mount

@@ -5,8 +5,7 @@ use std::{io, process::ExitCode, time::Duration};
 use pawl_kit::{crash, daemon, telemetry, watchdog::Watchdog};
 use pawl_sidecar::{
     check,
-    cli::{PROGRAM, PolicySource, SidecarConfig},
-    policy::PolicyDirectory,
+    cli::{PROGRAM, SidecarConfig},
     probe, run,
 };
 use tokio::runtime::{Builder, LocalOptions};
@@ -57,9 +56,8 @@ async fn serve_with_watchdog(config: SidecarConfig) -> io::Result<ExitCode> {
 }
 
 async fn serve(config: SidecarConfig) -> ExitCode {
-    if let (Some(scope), PolicySource::Directory(path)) = (config.check, &config.policies) {
-        let directory = PolicyDirectory::new(path);
-        return check::run(config, directory, scope).await;
+    if let Some(scope) = config.check {
+        return check::run(&config, scope).await;
     }
 
     let options = telemetry::TelemetryOptions {

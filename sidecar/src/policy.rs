@@ -5,6 +5,7 @@
 //! and reports errors. If a file becomes unreadable or invalid, its last valid policy stays in use.
 //! An [`InlinePolicy`] comes from flags instead of a file.
 
+pub(crate) use directory::find_policy_files;
 pub use directory::{LoadError, LoadedPolicy, PolicyDirectory, PolicyFile};
 pub use inline::InlinePolicy;
 pub use opener::{BuiltinBackends, OptionalLogin, PolicyTrust};

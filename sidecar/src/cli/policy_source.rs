@@ -78,8 +78,10 @@ pub(super) struct PolicySourceArgs {
 /// Where the sidecar's policies come from.
 #[derive(Clone, Debug)]
 pub enum PolicySource {
-    /// `--policies` or `--check`: the files in this directory.
+    /// `--policies`: the files in this directory.
     Directory(PathBuf),
+    /// `--check` with paths: the policies among these manifests, which are never served.
+    Manifests(Vec<PathBuf>),
     /// `--backend`: this one policy.
     Backend(InlinePolicy),
     /// `--private`: this one policy, served only to the parent process. See [`private`].
@@ -91,6 +93,10 @@ pub enum PolicySource {
 impl PolicySourceArgs {
     pub(super) const fn is_private(&self) -> bool {
         self.private
+    }
+
+    pub(super) const fn has_directory(&self) -> bool {
+        self.policies.is_some()
     }
 
     /// Validates the flags. With `--private`, this blocks until the parent has sent the URL.

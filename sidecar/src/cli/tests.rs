@@ -115,12 +115,13 @@ fn every_flag_has_an_environment_variable_and_help_text() {
 
 #[test]
 fn check_needs_no_other_flag_and_connects_only_on_request() {
+    let has_own_path = |config: &SidecarConfig| matches!(&config.policies, PolicySource::Manifests(paths) if paths == &[PathBuf::from("/c")]);
     let config = parse(&["--check", "/c"]).unwrap();
-    assert_eq!(directory(&config), "/c");
+    assert!(has_own_path(&config));
     assert_eq!(config.check, Some(CheckScope::Files));
 
     let config = parse(&["--check", "/c", "--check-backends", "--policies", "/p"]).unwrap();
-    assert_eq!(directory(&config), "/c");
+    assert!(has_own_path(&config));
     assert_eq!(config.check, Some(CheckScope::Backends));
 
     assert!(parse(&["--policies", "/p", "--check-backends"]).is_err());

@@ -1,7 +1,8 @@
 //! Reads the policy directory, in which each file contains one `LockPolicy`.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
+    ffi::OsStr,
     fmt::Write as _,
     fs::File,
     io::{self, Read},
@@ -9,7 +10,7 @@ use std::{
 };
 
 use pawl_crds::{
-    MAX_DOCUMENT_BYTES, PolicyParseError, StorageLocation,
+    LockPolicy, MAX_DOCUMENT_BYTES, PolicyParseError, StorageLocation,
     conditions::reasons,
     names::{FIELD_MANAGER, RESTARTED_FILE, labels},
 };
@@ -17,12 +18,15 @@ use pawl_kit::clock::WallTime;
 use pawl_kit::text;
 use pawl_lock::PolicyName;
 use sha2::{Digest, Sha256};
+use walkdir::WalkDir;
 
 use super::settings::{SettingsError, settings};
 use crate::engine::{PolicyOrigin, PolicySettings};
 
 /// The maximum number of files to read. It is far more than any pod needs.
 const MAX_FILES: usize = 1000;
+/// How far a subdirectory is searched for policy files. A large tree must not delay the policies.
+const MAX_SUBDIRECTORY_ENTRIES: usize = 10_000;
 
 /// A directory that contains policy files.
 #[derive(Clone, Debug)]
@@ -68,6 +72,16 @@ pub enum LoadError {
     /// The file is a pipe, a socket or a device, so reading it might block or never finish.
     #[error("not a regular file")]
     NotRegular,
+    /// It is a directory that contains policy files.
+    #[error(
+        "subdirectories are not read, but this one has policy files; move them up, or move it away"
+    )]
+    Subdirectory,
+    /// The directory has this many policy files, and the file is the first one past the limit.
+    #[error(
+        "only the first {MAX_FILES} of {0} files are read, so this and all later ones are not; remove some"
+    )]
+    TooManyFiles(usize),
     /// The file is not valid UTF-8.
     #[error("the file is not valid UTF-8")]
     Encoding,
@@ -86,7 +100,9 @@ impl LoadError {
     /// Returns a short identifier for the kind of error, such as `unreadable`.
     pub const fn category(&self) -> &'static str {
         match self {
-            Self::Read(_) | Self::NotRegular => "unreadable",
+            Self::Read(_) | Self::NotRegular | Self::Subdirectory | Self::TooManyFiles(_) => {
+                "unreadable"
+            }
             Self::Encoding => "encoding",
             Self::Parse(error) => error.category(),
             Self::Settings(_) | Self::Withdrawn => "unusable",
@@ -123,50 +139,124 @@ impl PolicyDirectory {
     /// Reads all policy files, and returns them by file name.
     ///
     /// A policy file's name ends in `.yaml`, `.yml` or `.json` and does not start with a dot, which
-    /// excludes the kubelet's `..data` and the temporary files of editors. Subdirectories are not
-    /// read.
+    /// excludes the kubelet's `..data` and the temporary files of editors. What is not read appears
+    /// as an invalid file: a subdirectory with such files, and the first file past the limit.
     ///
     /// # Errors
     /// Fails only if the directory itself cannot be listed.
     pub fn read(&self) -> io::Result<BTreeMap<String, PolicyFile>> {
-        let mut files = BTreeMap::new();
+        let (mut names, mut subdirectories) = (BTreeSet::new(), BTreeSet::new());
+        let mut count = 0;
         for entry in std::fs::read_dir(&self.0)? {
-            let Ok(name) = entry?.file_name().into_string() else {
-                continue;
-            };
-
+            let name = entry?.file_name();
             let path = self.0.join(&name);
+
             // `is_dir` follows symlinks. That matters because every file of a mounted ConfigMap is
             // a symlink.
-            if is_policy_file(&name) && !path.is_dir() {
-                let file = read_policy_file(&name, &path);
-                files.insert(name, file);
+            if !is_hidden(&name) && path.is_dir() {
+                if subdirectories.len() < MAX_FILES && has_policy_files(&path) {
+                    subdirectories.insert(format!("{}/", name.display()));
+                }
+            } else if is_policy_file(&name) {
+                count += 1;
+                names.insert(name);
+                if names.len() > MAX_FILES + 1 {
+                    names.pop_last();
+                }
             }
-            if files.len() == MAX_FILES {
-                break;
-            }
+        }
+
+        let mut files = BTreeMap::new();
+        for (index, name) in names.iter().enumerate() {
+            let text = name.to_string_lossy().into_owned();
+            let file = match index {
+                MAX_FILES => PolicyFile::unread(LoadError::TooManyFiles(count), None),
+                _ => read_policy_file(&text, &self.0.join(name)),
+            };
+            files.insert(text, file);
+        }
+        for name in subdirectories {
+            files.insert(name, PolicyFile::unread(LoadError::Subdirectory, None));
         }
         Ok(files)
     }
 }
 
-fn is_policy_file(name: &str) -> bool {
+impl PolicyFile {
+    const fn unread(error: LoadError, intended_policy: Option<PolicyName>) -> Self {
+        Self {
+            hash: String::new(),
+            policy: Err(InvalidFile {
+                error,
+                intended_policy,
+            }),
+        }
+    }
+}
+
+impl LoadedPolicy {
+    /// Converts a policy from the file with this name and hash.
+    pub(crate) fn new(policy: &LockPolicy, file: &str, hash: &str) -> Result<Self, LoadError> {
+        let labels = policy.metadata.labels.as_ref();
+        let manager = labels.and_then(|it| it.get(labels::MANAGED_BY));
+        let origin = PolicyOrigin {
+            file: file.to_owned(),
+            generation: policy.metadata.generation,
+            resource_version: policy.metadata.resource_version.clone(),
+            hash: hash.to_owned(),
+        };
+        Ok(Self {
+            settings: settings(policy, origin)?,
+            location: policy.spec.storage_location(),
+            is_from_operator: manager.is_some_and(|it| it == FIELD_MANAGER),
+        })
+    }
+}
+
+/// Finds the policy files at any depth below `directory`, except in hidden directories. It looks at
+/// up to `max_entries` names. An error names a directory that cannot be listed.
+pub(crate) fn find_policy_files(
+    directory: &Path,
+    max_entries: usize,
+) -> impl Iterator<Item = Result<PathBuf, (PathBuf, io::Error)>> {
+    let walk = WalkDir::new(directory).follow_links(true).into_iter();
+    let visible = walk.filter_entry(|entry| entry.depth() == 0 || !is_hidden(entry.file_name()));
+
+    visible.take(max_entries).filter_map(move |entry| {
+        let (path, error) = match entry {
+            Ok(entry) => (entry.into_path(), None),
+            // A link to an enclosing directory has no I/O error, and nothing new to find.
+            Err(error) => (
+                error.path().unwrap_or(directory).to_owned(),
+                error.into_io_error(),
+            ),
+        };
+
+        if path.is_dir() || path == directory {
+            error.map(|error| Err((path, error)))
+        } else {
+            is_policy_file(path.file_name()?).then_some(Ok(path))
+        }
+    })
+}
+
+fn has_policy_files(directory: &Path) -> bool {
+    find_policy_files(directory, MAX_SUBDIRECTORY_ENTRIES).any(|found| found.is_ok())
+}
+
+fn is_hidden(name: &OsStr) -> bool {
+    name.as_encoded_bytes().starts_with(b".")
+}
+
+fn is_policy_file(name: &OsStr) -> bool {
     let extension = Path::new(name).extension().and_then(|text| text.to_str());
-    !name.starts_with('.') && matches!(extension, Some("yaml" | "yml" | "json"))
+    !is_hidden(name) && matches!(extension, Some("yaml" | "yml" | "json"))
 }
 
 fn read_policy_file(name: &str, path: &Path) -> PolicyFile {
     let bytes = match read_bytes(path) {
         Ok(bytes) => bytes,
-        Err(error) => {
-            return PolicyFile {
-                hash: String::new(),
-                policy: Err(InvalidFile {
-                    error,
-                    intended_policy: intended_policy(name, &[]),
-                }),
-            };
-        }
+        Err(error) => return PolicyFile::unread(error, intended_policy(name, &[])),
     };
 
     let hash = to_hex(&Sha256::digest(&bytes));
@@ -209,20 +299,7 @@ fn parse_policy(name: &str, hash: &str, bytes: &[u8]) -> Result<LoadedPolicy, Lo
         Err(_) if pawl_crds::is_withdrawal(&text) => return Err(LoadError::Withdrawn),
         result => result?,
     };
-
-    let labels = policy.metadata.labels.as_ref();
-    let manager = labels.and_then(|it| it.get(labels::MANAGED_BY));
-    let origin = PolicyOrigin {
-        file: name.to_owned(),
-        generation: policy.metadata.generation,
-        resource_version: policy.metadata.resource_version.clone(),
-        hash: hash.to_owned(),
-    };
-    Ok(LoadedPolicy {
-        settings: settings(&policy, origin)?,
-        location: policy.spec.storage_location(),
-        is_from_operator: manager.is_some_and(|it| it == FIELD_MANAGER),
-    })
+    LoadedPolicy::new(&policy, name, hash)
 }
 
 fn to_hex(bytes: &[u8]) -> String {

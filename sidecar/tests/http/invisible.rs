@@ -21,7 +21,11 @@ fn output_of(command: &mut Command) -> String {
 fn check(policy: &[u8]) -> String {
     let dir = tempfile::tempdir().unwrap();
     fs::write(dir.path().join("p.yaml"), policy).unwrap();
-    output_of(sidecar_command().arg("--check").arg(dir.path()))
+    output_of(
+        sidecar_command()
+            .args(["--check", "--policies"])
+            .arg(dir.path()),
+    )
 }
 
 #[test]

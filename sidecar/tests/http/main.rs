@@ -10,6 +10,7 @@ mod auth;
 mod backend_flag;
 mod body;
 mod capacity;
+mod check;
 mod debug_log;
 mod dev;
 mod golden;

@@ -123,6 +123,18 @@ fn sigterm_causes_a_clean_exit() {
 }
 
 #[test]
+fn a_subdirectory_with_policies_is_reported_and_the_others_are_served() {
+    let dir = policy_dir(&[("p.yaml", MEMORY_POLICY)]);
+    std::fs::create_dir(dir.path().join("team")).unwrap();
+    std::fs::write(dir.path().join("team/q.yaml"), MEMORY_POLICY).unwrap();
+    let sidecar = SidecarProcess::start(sidecar_command(dir.path()));
+
+    wait_for_log(&sidecar.log, "policy loaded");
+    let line = wait_for_log(&sidecar.log, "subdirectories are not read");
+    assert!(line.contains("team/"), "{line}");
+}
+
+#[test]
 fn startup_fails_if_the_cli_cannot_be_copied() {
     let dir = policy_dir(&[("p.yaml", MEMORY_POLICY)]);
     let mut command = sidecar_command(dir.path());
