@@ -136,8 +136,8 @@ fn with_lease(
 }
 
 /// Dies by the signal that has ended the command or the wait. A calling script continues after
-/// Ctrl-C unless its child was killed by SIGINT, and systemd takes the code 143 for a failure. PID 1
-/// cannot die that way.
+/// Ctrl-C unless its child was killed by SIGINT, and systemd takes the code 143 for a failure. PID
+/// 1 cannot die that way.
 fn repeat_fatal_signal(result: &Result<CommandExit, CliError>) -> io::Result<()> {
     if let Ok(CommandExit::Signal(signal)) | Err(CliError::Signal(signal)) = result
         && [Signal::INT, Signal::TERM, Signal::HUP]

@@ -148,7 +148,8 @@ pub(crate) struct SidecarClient<'a> {
     pub(crate) location: Option<String>,
     /// What the command of `pawl run` learns of the private sidecar.
     exported: Option<OuterSidecar>,
-    /// Keeps `url` valid, if it is the socket of a private sidecar that another process has started.
+    /// Keeps `url` valid, if it is the socket of a private sidecar that another process has
+    /// started.
     _pinned_socket: Option<OwnedFd>,
     /// Whether the subcommand accepts `--backend`, so that an error may suggest it.
     accepts_backend: bool,

@@ -117,9 +117,9 @@ pub struct Args {
         help_heading = "Policies"
     )]
     identity: Option<String>,
-    /// Validate the policies in these files and directories, or on standard input for `-`, and exit.
-    /// Documents of other kinds are skipped. Without a path, check that all of --policies can be
-    /// served
+    /// Validate the policies in these files and directories, or on standard input for `-`, and
+    /// exit. Documents of other kinds are skipped. Without a path, check that all of --policies can
+    /// be served
     #[arg(
         long,
         env = "PAWL_CHECK",

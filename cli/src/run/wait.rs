@@ -73,7 +73,8 @@ impl WaitLimit {
     }
 }
 
-/// A lease that has just been granted, and the stream that holds it. A step's stream only watches it.
+/// A lease that has just been granted, and the stream that holds it. A step's stream only watches
+/// it.
 pub(super) struct Grant<'a> {
     pub(super) payload: GrantedPayload,
     pub(super) lease: HeldLease,

@@ -32,8 +32,8 @@ fn tree(files: &[(&str, &str)]) -> TempDir {
     dir
 }
 
-/// Runs `--check ARGS` in `dir`, with its file `input` as standard input if that exists. Asserts the
-/// exit code, and that each line of the report starts as expected.
+/// Runs `--check ARGS` in `dir`, with its file `input` as standard input if that exists. Asserts
+/// the exit code, and that each line of the report starts as expected.
 #[track_caller]
 fn assert_report(dir: &TempDir, args: &str, code: i32, expected: &[&str]) -> String {
     let report = run_check(dir, args, code);

@@ -162,7 +162,8 @@ pub(in crate::run) fn run_holder(args: impl Iterator<Item = OsString>) -> Result
         Ok(CommandExit::SUCCESS)
     })?;
 
-    // A private sidecar has drained by now, so the container may end as soon as the release returns.
+    // A private sidecar has drained by now, so the container may end as soon as the release
+    // returns.
     exit.map(HolderExit::publish).transpose()?;
     Ok(code)
 }

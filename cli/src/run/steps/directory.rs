@@ -109,8 +109,8 @@ impl LeaseDirectory {
             Ok(metadata) if metadata.uid() == geteuid().as_raw() => Ok(()),
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 Err(CliError::LeaseEnded(format!(
-                    "there is no lease at {path}: it was already released, its directory was removed, \
-                 or it was acquired on another host or in another container"
+                    "there is no lease at {path}: it was already released, its directory was \
+                 removed, or it was acquired on another host or in another container"
                 )))
             }
             _ => Err(CliError::Usage(format!(

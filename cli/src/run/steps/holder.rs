@@ -169,7 +169,8 @@ impl<'a> Holder<'a> {
         })
     }
 
-    /// Handles one message of each client. The end of a step thus comes before the start of the next.
+    /// Handles one message of each client. The end of a step thus comes before the start of the
+    /// next.
     fn serve_clients(&mut self) {
         let mut index = 0;
         while let Some(client) = self.clients.get(index) {
@@ -225,8 +226,8 @@ impl<'a> Holder<'a> {
         let _ = self.clients[client].channel.send(&response, &fds);
     }
 
-    /// Returns why a step must not start. One inside another step is a part of that step's work, for
-    /// which a release waits.
+    /// Returns why a step must not start. One inside another step is a part of that step's work,
+    /// for which a release waits.
     fn refusal(&self, is_inside_step: bool) -> Option<String> {
         let error = match &self.early_end {
             Some(EarlyEnd::Lost(loss)) => loss.clone().into_step_error(),
