@@ -138,7 +138,7 @@ class Probe:
         return self.send(op, **fields).result()
 
     def start(self, op, key, **options):
-        """Starts one of the four operations. A list of keys is sent as `keys`."""
+        """Starts an operation. A list of keys is sent as `keys`."""
         if op == "once" and "keepMs" not in options:
             options.setdefault("occurrence", "today")
         return self.send(op, **{"keys" if isinstance(key, list) else "key": key}, options=options)

@@ -230,6 +230,18 @@ func (c *Client) Lead(ctx context.Context, key string, work Work, options ...Opt
 	}
 }
 
+// Holder asks who holds a key, and returns nil if nobody does. The result is only a hint, for
+// example for a follower that looks for its leader, because the key can move at any time.
+//
+// Of the options, it uses only [Policy]. It sends one request, which times out after 10 s.
+func (c *Client) Holder(ctx context.Context, key string, options ...Option) (*Holder, error) {
+	r, err := newRequest(opHolder, c.policy, []string{key}, options)
+	if err != nil {
+		return nil, err
+	}
+	return c.transport.holder(ctx, r.policy, key)
+}
+
 func (c *Client) log() *slog.Logger {
 	return cmp.Or(c.logger, slog.Default())
 }

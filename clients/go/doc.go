@@ -7,6 +7,8 @@
 //   - [Client.Once] runs a job unless it is already done.
 //   - [Client.Lead] runs a function in each term as the leader.
 //
+// [Client.Holder] asks who holds a key.
+//
 // The sidecar renews a [Lease] until it is released, and frees its keys if the process dies. Locks
 // are not re-entrant: a goroutine that acquires a key twice waits for itself.
 //

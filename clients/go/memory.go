@@ -150,9 +150,7 @@ func (m *MemorySidecar) acquire(
 	}
 
 	c := m.newClaim(r)
-	if c.policy == onlyPolicy {
-		c.policy = defaultPolicy
-	}
+	c.policy = resolvePolicy(c.policy)
 
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -163,6 +161,21 @@ func (m *MemorySidecar) acquire(
 		return nil, grant{}, err
 	}
 	return c, c.lease(), nil
+}
+
+func (m *MemorySidecar) holder(_ context.Context, policy, key string) (*Holder, error) {
+	if err := checkKey(key); err != nil {
+		return nil, err
+	}
+
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, c := range slices.Concat(m.findClaims(leased, key), m.findClaims(heldByTest, key)) {
+		if c.state == heldByTest || c.policy == resolvePolicy(policy) {
+			return c.holderOf(key), nil
+		}
+	}
+	return nil, nil
 }
 
 // The remaining methods need m.mu.
@@ -262,6 +275,13 @@ func (m *MemorySidecar) wakeWaiters() {
 		default:
 		}
 	}
+}
+
+func resolvePolicy(name string) string {
+	if name == onlyPolicy {
+		return defaultPolicy
+	}
+	return name
 }
 
 // checkRequest refuses what every sidecar refuses, so that an application's tests find it.

@@ -185,9 +185,13 @@ func (c *claim) runID() runID {
 	return runID{c.policy, c.keys[0], c.occurrence}
 }
 
+func (c *claim) holderOf(key string) *Holder {
+	return &Holder{Owner: cmp.Or(c.owner, "memory"), Token: c.tokens[key]}
+}
+
 // heldError returns the error of a caller that this claim blocks.
 func (c *claim) heldError() error {
-	holder := &Holder{Owner: cmp.Or(c.owner, "memory"), Token: c.tokens[c.keys[0]]}
+	holder := c.holderOf(c.keys[0])
 	reason := "held"
 	if c.state == ended {
 		reason = "min_hold"

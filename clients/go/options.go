@@ -135,6 +135,7 @@ const (
 	opTryLock operation = "TryLock"
 	opOnce    operation = "Once"
 	opLead    operation = "Lead"
+	opHolder  operation = "Holder"
 )
 
 // A request is a validated acquire.

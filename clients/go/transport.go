@@ -10,6 +10,8 @@ import (
 type transport interface {
 	// acquire makes one attempt, and waits for its grant. The context has no effect afterwards.
 	acquire(ctx context.Context, r *request, log *slog.Logger) (stream, grant, error)
+	// holder returns nil if the key is free.
+	holder(ctx context.Context, policy, key string) (*Holder, error)
 	closeIdleConnections()
 }
 

@@ -89,6 +89,8 @@ class Probe:
                 return {"ran": (await client.once(command["key"], call.work, **options)).ran}
             case "lead":
                 await client.lead(command["key"], call.work, **options)
+            case "holder":
+                return protocol.describe_holder(await client.holder(command["key"], **options))
             case "release":
                 await target.lease.release()
             case "finish":

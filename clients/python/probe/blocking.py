@@ -75,6 +75,9 @@ class Probe:
                 return {"ran": client.once(command["key"], call.work, **options).ran}
             case "lead":
                 client.lead(command["key"], call.work, **options)
+            case "holder":
+                holder = client.holder(command["key"], **protocol.options(command))
+                return protocol.describe_holder(holder)
             case "release":
                 target.lease.release()
             case "finish":

@@ -71,6 +71,10 @@ def describe_lease(lease):
     }
 
 
+def describe_holder(holder: pawl.Holder | None) -> dict[str, object]:
+    return {"owner": holder.owner, "token": holder.token} if holder else {}
+
+
 def describe_error(error):
     if isinstance(error, asyncio.CancelledError | concurrent.futures.CancelledError):
         return {"kind": "Cancelled"}

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::error::Error;
+use crate::error::{Error, Holder};
 use crate::http::HttpTransport;
 use crate::operation::{Acquire, Lead, Lock, Once, TryLock};
 use crate::request::{AcquireRequest, ONLY_POLICY};
@@ -94,6 +94,23 @@ impl Client {
     /// [`run`](Acquire#impl-Acquire%3CLead%3E).
     pub fn lead(&self, key: impl Into<String>) -> Acquire<Lead> {
         self.prepare([key])
+    }
+
+    /// Asks who holds a key, and returns `None` if nobody does.
+    ///
+    /// The result is only a hint, for example for a follower that looks for its leader, because the
+    /// key can move at any time.
+    ///
+    /// # Errors
+    /// [`Error::Invalid`] if the key is refused, and [`Error::Unavailable`] if the request fails or
+    /// takes more than 10 s. It is not retried.
+    pub async fn holder(&self, key: &str) -> Result<Option<Holder>, Error> {
+        self.holder_in(&self.policy, key).await
+    }
+
+    /// Like [`holder`](Self::holder), for a key of another policy than the client's.
+    pub async fn holder_in(&self, policy: &str, key: &str) -> Result<Option<Holder>, Error> {
+        self.transport.holder(policy, key).await
     }
 
     pub(crate) fn new(transport: Transport, policy: String, retry_for: Option<Duration>) -> Self {

@@ -78,7 +78,7 @@ impl Error {
     }
 }
 
-/// The owner of a busy key, for display only.
+/// The owner of a busy key. It is only a hint, because the key can move at any time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Holder {

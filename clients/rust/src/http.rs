@@ -32,8 +32,10 @@ use address::Address;
 use exchange::{Exchange, ResponsePart};
 use pool::ConnectionPool;
 use sse::SseParser;
+use wire::KeyState;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+const INSPECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// Sends each acquire as a request for an event stream, and each release as a `DELETE`.
 #[derive(Debug)]
@@ -101,6 +103,17 @@ impl HttpTransport {
         }
     }
 
+    pub(crate) async fn inspect(&self, policy: &str, key: &str) -> Result<KeyState, Error> {
+        let head = Request::get(wire::inspect_path(policy, key));
+        let give_up_at = self.clock.now() + INSPECT_TIMEOUT;
+
+        match self.call(head, give_up_at).await? {
+            (StatusCode::OK, body) => wire::decode_key_state(&body)
+                .ok_or_else(|| self.unreachable("the response is not the state of a key")),
+            (status, body) => Err(wire::decode_error(status, &body, &[])),
+        }
+    }
+
     async fn delete(
         &self,
         grant: &Grant,
@@ -108,16 +121,27 @@ impl HttpTransport {
         give_up_at: Instant,
     ) -> Result<(), Error> {
         let head = Request::delete(wire::release_path(grant, kind));
+        match self.call(head, give_up_at).await? {
+            (StatusCode::NO_CONTENT, _) => Ok(()),
+            (status, body) => Err(wire::decode_error(status, &body, &grant.keys)),
+        }
+    }
+
+    /// Sends a request without a body, and returns the status and the body of its response.
+    async fn call(
+        &self,
+        head: Builder,
+        give_up_at: Instant,
+    ) -> Result<(StatusCode, Vec<u8>), Error> {
         let mut exchange = self.send(head, String::new(), give_up_at).await?;
 
         let response = async {
+            let mut body = Vec::new();
             loop {
                 match poll_fn(|cx| exchange.poll_part(cx)).await {
-                    Ok(ResponsePart::Data(_)) => {}
-                    Ok(ResponsePart::End(StatusCode::NO_CONTENT, _)) => return Ok(()),
-                    Ok(ResponsePart::End(status, body)) => {
-                        return Err(wire::decode_error(status, &body, &grant.keys));
-                    }
+                    Ok(ResponsePart::Data(data)) => body.extend_from_slice(&data),
+                    Ok(ResponsePart::End(StatusCode::OK, _)) => return Ok((StatusCode::OK, body)),
+                    Ok(ResponsePart::End(status, error_body)) => return Ok((status, error_body)),
                     Err(cause) => return Err(self.unreachable(cause)),
                 }
             }

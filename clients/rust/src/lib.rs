@@ -24,7 +24,8 @@
 //! - [`once`](Client::once) runs a job unless it is already done.
 //! - [`lead`](Client::lead) campaigns for a key, and runs a function in each term.
 //!
-//! [`testing`] has a test double, which needs no sidecar.
+//! [`holder`](Client::holder) asks who holds a key. [`testing`] has a test double, which needs no
+//! sidecar.
 //!
 //! # Guarantees
 //! Each lease is one connection to the sidecar, which renews the lease while that connection is

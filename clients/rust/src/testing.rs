@@ -20,7 +20,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::client::Client;
 use crate::clock::Clock;
-use crate::error::Error;
+use crate::error::{Error, Holder};
 use crate::request::{AcquireRequest, ONLY_POLICY};
 use crate::transport::{Grant, Transport};
 
@@ -112,6 +112,11 @@ impl MemorySidecar {
     pub(crate) fn open(&self, request: &AcquireRequest) -> Result<MemoryStream, Error> {
         check_request(request)?;
         Ok(MemoryStream::open(self.clone(), request))
+    }
+
+    pub(crate) fn holder(&self, policy: &str, key: &str) -> Result<Option<Holder>, Error> {
+        check_key(key)?;
+        Ok(self.table().holder(policy, key))
     }
 
     pub(crate) fn release(&self, grant: &Grant, is_done: bool) -> Result<(), Error> {

@@ -5,7 +5,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use crate::clock::{Clock, Instant};
-use crate::error::{Error, Lost};
+use crate::error::{Error, Holder, Lost};
 use crate::http::HttpTransport;
 use crate::request::AcquireRequest;
 use crate::testing::MemorySidecar;
@@ -92,6 +92,14 @@ impl Transport {
             Self::Http(http) => Box::new(http.open(request).await?),
             Self::Memory(memory) => Box::new(memory.open(request)?),
         })
+    }
+
+    /// Returns `None` if the key is free.
+    pub(crate) async fn holder(&self, policy: &str, key: &str) -> Result<Option<Holder>, Error> {
+        match self {
+            Self::Http(http) => Ok(http.inspect(policy, key).await?.holder),
+            Self::Memory(memory) => memory.holder(policy, key),
+        }
     }
 
     /// Releases a lease. A mark gets a single attempt, because the caller retries it.

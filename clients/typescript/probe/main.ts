@@ -98,6 +98,8 @@ async function execute(command: Command, call: Call): Promise<unknown> {
       return { ran: (await client.once(key, (held) => work(command, call, held), options)).ran };
     case "lead":
       return client.lead(key, (held) => work(command, call, held), options);
+    case "holder":
+      return client.holder(key, command.options);
     case "finish":
       return required(target().finish)(command.error);
     case "cancel":

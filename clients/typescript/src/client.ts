@@ -1,12 +1,13 @@
 /** The client and its operations. */
 
 import { acquire } from "./acquire.js";
-import { AlreadyDoneError, HeldError, LostError, UnavailableError } from "./errors.js";
+import { AlreadyDoneError, HeldError, type Holder, LostError, UnavailableError } from "./errors.js";
 import { HttpTransport } from "./http.js";
 import type { Lease, StreamLease, Work } from "./lease.js";
 import type {
   ClientOptions,
   LeadOptions,
+  LeaseOptions,
   LockOptions,
   OnceOptions,
   TryLockOptions,
@@ -160,6 +161,16 @@ export class Client implements Disposable {
 
       await sleep(CAMPAIGN_DELAY_MS, signal);
     }
+  }
+
+  /**
+   * Asks who holds a key, and returns `null` if nobody does. The result is only a hint, for example
+   * for a follower that looks for its leader, because the key can move at any time. It sends one
+   * request, which times out after 10 s.
+   */
+  async holder(key: string, options: Pick<LeaseOptions, "policy"> = {}): Promise<Holder | null> {
+    const { policy, keys } = buildRequest("holder", this.#policy, key, options);
+    return this.#transport.holder(policy, keys[0]);
   }
 
   /**

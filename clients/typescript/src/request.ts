@@ -13,6 +13,7 @@ const OPTIONS = {
   tryLock: [...LEASE_OPTIONS, "permits", "shared"],
   once: [...LEASE_OPTIONS, "occurrence", "keepMs", "waitMs", "skipIfHeld"],
   lead: [...LEASE_OPTIONS, "permits", "onError"],
+  holder: ["policy"],
 };
 
 export type Operation = keyof typeof OPTIONS;
@@ -36,7 +37,8 @@ export function buildRequest(
 
   const isOnce = operation === "once";
   const skipIfHeld = operation === "tryLock" || options.skipIfHeld;
-  const names: readonly unknown[] = Array.isArray(key) && !isOnce ? key : [key];
+  const isList = Array.isArray(key) && !isOnce && operation !== "holder";
+  const names: readonly unknown[] = isList ? key : [key];
   const [first, ...others] = new Set(names.map((name) => toText("a key", name, "invalid_key")));
   if (first === undefined) {
     throw new InvalidError("the list of keys is empty; pass at least one key", "invalid_key");

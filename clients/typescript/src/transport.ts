@@ -1,5 +1,6 @@
 /** The interface that both the sidecar's HTTP API and the test double implement. */
 
+import type { Holder } from "./errors.js";
 import type { AcquireRequest } from "./request.js";
 import type { Instant } from "./time.js";
 
@@ -51,6 +52,8 @@ export type ReleaseKind = "plain" | "mark" | "giveUp";
 export interface Transport {
   /** Sends an acquire. Throws an `UnavailableError` or `InvalidError` if it cannot be sent. */
   open(request: AcquireRequest): Stream;
+  /** Returns `null` if the key is free. */
+  holder(policy: string, key: string): Promise<Holder | null>;
   /** Closes the idle connections. */
   close(): void;
 }

@@ -3,6 +3,7 @@
 import {
   AlreadyDoneError,
   HeldError,
+  type Holder,
   InvalidError,
   LostError,
   UnavailableError,
@@ -57,6 +58,11 @@ export function encodeAcquire(request: AcquireRequest): { path: string; body: st
 export function encodeRelease(leaseId: string, kind: ReleaseKind): string {
   const query = { plain: "", mark: "?done=true", giveUp: "?gaveUp=true" }[kind];
   return `/v1/leases/${encodeURIComponent(leaseId)}${query}`;
+}
+
+/** Returns the path of a key's state. */
+export function encodeInspect(policy: string, key: string): string {
+  return `/v1/locks/${encodeURIComponent(policy)}/${encodeURIComponent(key)}`;
 }
 
 /** Rounds up to milliseconds. The API accepts no fractions, and five digits for each unit. */
@@ -123,6 +129,24 @@ function decodeDeadline(event: Fields): Instant {
   // In this order, a pause between the two clock reads can only make the deadline earlier.
   const arrivedAt = performance.now();
   return { monotonic: arrivedAt + Math.min(asNumber(event.expiresInMs), wall - Date.now()), wall };
+}
+
+/** What the sidecar knows of a key. */
+export interface KeyState {
+  holder: Holder | null;
+}
+
+/** Throws an `UnavailableError` for anything else, such as the response of another server. */
+export function decodeKeyState(body: string): KeyState {
+  try {
+    const { held, owner = "an unknown owner", fencingToken } = JSON.parse(body);
+    if (typeof held !== "boolean") {
+      throw new TypeError("expected a boolean");
+    }
+    return { holder: held ? { owner, token: fencingToken } : null };
+  } catch {
+    throw new UnavailableError("the response is not the state of a key", "no_sidecar");
+  }
 }
 
 /** Converts an error response. The status decides, so that new codes need no new client. */

@@ -87,11 +87,9 @@ impl Probe {
 
         match call.op() {
             "lock" | "tryLock" | "once" | "lead" => {
-                let client = self.client.lock().clone();
-                return call
-                    .acquire(&client.ok_or_else(|| missing("client"))?)
-                    .await;
+                return call.acquire(&self.client()?).await;
             }
+            "holder" => return call.holder(&self.client()?).await,
             "client" => *self.client.lock() = Some(build_client(&command["options"])?),
             "finish" => {
                 let target = self.target(call)?;
@@ -117,6 +115,10 @@ impl Probe {
             _ => return Err(missing("such command")),
         }
         Ok(json!({}))
+    }
+
+    fn client(&self) -> Result<Client, Failure> {
+        self.client.lock().clone().ok_or_else(|| missing("client"))
     }
 
     fn target(&self, call: &Call) -> Result<Arc<Call>, Failure> {
@@ -183,6 +185,15 @@ impl Call {
                 Ok(json!({}))
             }
         }
+    }
+
+    async fn holder(&self, client: &Client) -> Result<Value, Failure> {
+        let holder = match self.command["options"]["policy"].as_str() {
+            Some(policy) => client.holder_in(policy, self.key()).await?,
+            None => client.holder(self.key()).await?,
+        };
+        let fields = holder.map(|holder| json!({"owner": holder.owner, "token": holder.token}));
+        Ok(fields.unwrap_or_else(|| json!({})))
     }
 
     /// Records a lease, and returns its description.

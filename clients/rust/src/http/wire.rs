@@ -25,6 +25,11 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
     .remove(b'_')
     .remove(b'~');
 
+/// What the sidecar knows of a key.
+pub(crate) struct KeyState {
+    pub(crate) holder: Option<Holder>,
+}
+
 pub(super) fn acquire_path(request: &AcquireRequest) -> String {
     let resource = if request.is_once { "once" } else { "locks" };
     let policy = segment(&request.policy);
@@ -41,6 +46,10 @@ pub(super) fn release_path(grant: &Grant, kind: ReleaseKind) -> String {
         ReleaseKind::GiveUp => "?gaveUp=true",
     };
     format!("/v1/leases/{}{query}", segment(&grant.lease_id))
+}
+
+pub(super) fn inspect_path(policy: &str, key: &str) -> String {
+    format!("/v1/locks/{}/{}", segment(policy), segment(key))
 }
 
 fn segment(text: &str) -> impl Display {
@@ -157,6 +166,17 @@ fn decode_deadline(event: &Value, clock: Clock) -> Option<Instant> {
     } else {
         arrived_at + expires_in.min(valid_for.unsigned_abs())
     })
+}
+
+/// Returns `None` for anything else, such as the response of another server.
+pub(super) fn decode_key_state(body: &[u8]) -> Option<KeyState> {
+    let state: Value = serde_json::from_slice(body).ok()?;
+    let owner = state["owner"].as_str().unwrap_or("an unknown owner");
+    let holder = state["held"].as_bool()?.then(|| Holder {
+        owner: owner.to_owned(),
+        token: state["fencingToken"].as_u64(),
+    });
+    Some(KeyState { holder })
 }
 
 fn decode_millis(value: &Value) -> Option<Duration> {

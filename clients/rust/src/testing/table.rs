@@ -80,10 +80,10 @@ pub(super) enum Admission {
 
 impl LockTable {
     pub(super) fn open_stream(&mut self, request: &AcquireRequest) -> ClaimId {
-        let mut request = request.clone();
-        if request.policy == ONLY_POLICY {
-            DEFAULT_POLICY.clone_into(&mut request.policy);
-        }
+        let request = AcquireRequest {
+            policy: resolve(&request.policy).to_owned(),
+            ..request.clone()
+        };
 
         let id = self.insert(request, Stage::Waiting);
         self.streams.insert(id, OpenStream::default());
@@ -161,6 +161,16 @@ impl LockTable {
 
         self.end_claim(id, Lost::released);
         Ok(())
+    }
+
+    pub(super) fn holder(&self, policy: &str, key: &str) -> Option<Holder> {
+        let mut claims = self.claims.values().filter(|claim| claim.has_key(key));
+        let claim = claims.find(|claim| match claim.stage {
+            Stage::Leased { .. } => claim.request.policy == resolve(policy),
+            Stage::Foreign => true,
+            Stage::Waiting | Stage::MinHold { .. } => false,
+        });
+        claim.map(Claim::holder)
     }
 
     /// Ends the leases, pauses and marks whose time is over.
@@ -334,24 +344,34 @@ impl Claim {
         }
     }
 
+    fn holder(&self) -> Holder {
+        Holder {
+            owner: self.request.owner.as_deref().unwrap_or("memory").to_owned(),
+            token: match self.stage {
+                Stage::Leased { token, .. } => Some(token),
+                Stage::Waiting | Stage::MinHold { .. } | Stage::Foreign => None,
+            },
+        }
+    }
+
     fn held_error(&self) -> Error {
-        let owner = self.request.owner.as_deref().unwrap_or("memory");
+        let holder = self.holder();
         let keys = self.keys.join(", ");
-        let (reason, token) = match self.stage {
-            Stage::Leased { token, .. } => ("held", Some(token)),
-            Stage::MinHold { .. } => ("min_hold", None),
-            Stage::Waiting | Stage::Foreign => ("held", None),
-        };
+        let is_min_hold = matches!(self.stage, Stage::MinHold { .. });
 
         Error::Held {
-            reason: reason.to_owned(),
-            holder: Some(Holder {
-                owner: owner.to_owned(),
-                token,
-            }),
-            detail: format!("the key {keys} is held by {owner}"),
+            reason: if is_min_hold { "min_hold" } else { "held" }.to_owned(),
+            detail: format!("the key {keys} is held by {}", holder.owner),
+            holder: Some(holder),
             retry_after: None,
         }
+    }
+}
+
+fn resolve(policy: &str) -> &str {
+    match policy {
+        ONLY_POLICY => DEFAULT_POLICY,
+        named => named,
     }
 }
 

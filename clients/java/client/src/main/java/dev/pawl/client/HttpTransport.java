@@ -46,8 +46,7 @@ final class HttpTransport implements Transport {
 
   @Override
   public Optional<Holder> holder(String policy, String key) {
-    String path = "/v1/locks/" + Wire.encode(policy) + "/" + Wire.encode(key);
-    JsonObject state = call("GET " + path, "", 200, INSPECT_TIMEOUT);
+    JsonObject state = inspect(policy, key);
     return Wire.text(state, "held").filter("true"::equals).map(held -> Wire.decodeHolder(state));
   }
 
@@ -98,6 +97,16 @@ final class HttpTransport implements Transport {
     return ("the sidecar at %s is not responding (%s); "
             + "check that it is running and that PAWL_URL is its address")
         .formatted(url, error);
+  }
+
+  /** Returns what the sidecar knows of a key. */
+  private JsonObject inspect(String policy, String key) {
+    String path = "/v1/locks/" + Wire.encode(policy) + "/" + Wire.encode(key);
+    JsonObject state = call("GET " + path, "", 200, INSPECT_TIMEOUT);
+    if (!state.has("held")) {
+      throw UnavailableException.noSidecar("the response of " + url + " is not the state of a key");
+    }
+    return state;
   }
 
   private byte[] format(String methodAndPath, String headers, String body) {

@@ -392,7 +392,18 @@ public final class PawlClient implements AutoCloseable {
   }
 
   /**
-   * Asks who holds a key. This is for people, because the state can change before it is read.
+   * Does the same as {@link #holder(String, LockOptions)}, in the client's policy.
+   *
+   * @param key the key to inspect
+   * @return the holder, or nothing if the key is not held
+   */
+  public Optional<Holder> holder(String key) {
+    return holder(key, LockOptions.defaults());
+  }
+
+  /**
+   * Asks who holds a key. The result is only a hint, for example for a follower that looks for its
+   * leader, because the key can move at any time. It sends one request, which times out after 10 s.
    *
    * @param key the key to inspect
    * @param options the policy of the key

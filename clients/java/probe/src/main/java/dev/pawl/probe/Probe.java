@@ -107,6 +107,12 @@ public final class Probe {
       case "once" ->
           result.addProperty("ran", client.once(call.key(), Protocol.options(command), work(call)));
       case "lead" -> client.lead(call.key(), Protocol.options(command), work(call));
+      case "holder" ->
+          result =
+              client
+                  .holder(call.key(), Protocol.options(command))
+                  .map(Protocol::holder)
+                  .orElse(result);
       case "finish" ->
           target.finish.complete(
               Protocol.field(command, "error").map(JsonElement::getAsString).orElse(null));

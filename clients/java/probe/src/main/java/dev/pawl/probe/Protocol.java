@@ -91,6 +91,13 @@ final class Protocol {
     return grant;
   }
 
+  static JsonObject holder(Holder holder) {
+    var fields = new JsonObject();
+    fields.addProperty("owner", holder.owner());
+    holder.token().ifPresent(token -> fields.addProperty("token", token));
+    return fields;
+  }
+
   static JsonObject error(Exception error) {
     var fields = new JsonObject();
     fields.addProperty(
