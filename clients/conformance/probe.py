@@ -137,11 +137,17 @@ class Probe:
     def call(self, op, **fields):
         return self.send(op, **fields).result()
 
-    def start(self, op, key, **options):
-        """Starts an operation. A list of keys is sent as `keys`."""
+    def start(self, op, key, *, inside=None, encloses=False, **options):
+        """Starts an operation, or one `inside` a call. A list of keys is sent as `keys`."""
         if op == "once" and "keepMs" not in options:
             options.setdefault("occurrence", "today")
-        return self.send(op, **{"keys" if isinstance(key, list) else "key": key}, options=options)
+
+        fields = {"keys" if isinstance(key, list) else "key": key}
+        if inside:
+            fields["inside"] = inside.command["id"]
+        if encloses:
+            fields["encloses"] = True
+        return self.send(op, **fields, options=options)
 
     def lock(self, key, **options):
         """Acquires a lease, and returns the call that names it."""

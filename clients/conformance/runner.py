@@ -23,6 +23,7 @@ SHORT_PASS = {
     "loss.the_signal_comes_before_the_next_grant[lock,freeze]",
     "loss.a_backend_that_forgets_the_lock_ends_the_lease",
     "lead.the_next_term_begins_after_the_work_has_ended[returns]",
+    "nesting.the_key_is_free_when_the_last_lease_has_ended[outer_first]",
     "once.each_occurrence_runs_once",
     "once.a_lost_run_is_not_done_and_keeps_the_error_of_its_work[returns]",
     "permits.eight_callers_share_three_permits",

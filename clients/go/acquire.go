@@ -19,6 +19,10 @@ func (c *Client) acquire(
 	if err != nil {
 		return nil, err
 	}
+	r.sidecar = c.transport.identity()
+	if lease, err := c.acquireNested(ctx, r); lease != nil || err != nil {
+		return lease, err
+	}
 
 	calledAt, wait := time.Now(), r.wait.value
 	var outageStart time.Time
@@ -70,12 +74,12 @@ func (c *Client) attempt(ctx context.Context, r *request) (*Lease, error) {
 	margin, err := chooseMargin(r, grant)
 	if err != nil {
 		// The release can only report a loss, and no work has started.
-		_ = newLease(ctx, r.keys, stream, grant, 0).Release()
+		_ = newLease(ctx, r, stream, grant, 0).Release()
 		return nil, err
 	}
 
 	// The process may have been paused since the grant was sent.
-	lease := newLease(ctx, r.keys, stream, grant, margin)
+	lease := newLease(ctx, r, stream, grant, margin)
 	if lease.checkClock() != nil {
 		return nil, lease.Release()
 	}

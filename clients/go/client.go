@@ -176,7 +176,7 @@ func (c *Client) TryLockAll(
 //
 // The run is marked as done only if the work returns nil while the lease is held and ctx is not
 // done. Work that stops early for another reason must return an error. If the process dies between
-// the work and the mark, the work runs again.
+// the work and the mark, the work runs again. The mark waits for [Reentrant] leases of the work.
 //
 // The errors are those of [Client.WithLock], and [ErrUnavailable] with the code "not_marked" if the
 // work succeeded but its mark is not confirmed. If the work returns nil after ctx is done, the
@@ -196,6 +196,8 @@ func (c *Client) Once(
 		if err := work(workCtx, lease); err != nil {
 			return err
 		}
+
+		lease.awaitInner(ctx)
 
 		// The work may have returned early because of the cancellation.
 		if err := ctx.Err(); err != nil {

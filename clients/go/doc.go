@@ -9,8 +9,8 @@
 //
 // [Client.Holder] asks who holds a key.
 //
-// The sidecar renews a [Lease] until it is released, and frees its keys if the process dies. Locks
-// are not re-entrant: a goroutine that acquires a key twice waits for itself.
+// The sidecar renews a [Lease] until it is released, and frees its keys if the process dies. Work
+// that acquires its own key again logs a warning and waits for itself, unless it is [Reentrant].
 //
 // # When a lease is lost
 //

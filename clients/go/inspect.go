@@ -15,7 +15,14 @@ const inspectTimeout = 10 * time.Second
 // keyState is what the sidecar knows of a key.
 type keyState struct {
 	Holder
-	Held *bool `json:"held"`
+	Held    *bool       `json:"held"`
+	Policy  string      `json:"policy"`
+	Holders []keyHolder `json:"holders"`
+}
+
+type keyHolder struct {
+	Mode  string `json:"mode"`
+	Token int64  `json:"fencingToken"`
 }
 
 func (t *httpTransport) holder(ctx context.Context, policy, key string) (*Holder, error) {

@@ -140,6 +140,8 @@ func (m *MemorySidecar) Reset() {
 	m.marks, m.isFailing = nil, false
 }
 
+func (m *MemorySidecar) identity() any { return m }
+
 func (m *MemorySidecar) closeIdleConnections() {}
 
 func (m *MemorySidecar) acquire(

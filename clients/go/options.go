@@ -80,6 +80,20 @@ func Shared() Option {
 	})
 }
 
+// Reentrant lets Lock and TryLock share a lease of the same key, if their context comes from that
+// lease's work or from its [Lease.Context]. Without such a lease, it has no effect.
+//
+// The new lease has the token and the loss of the outer one, whose times apply. The key is free
+// when both have been released. Goroutines that share one outer lease still exclude each other,
+// unless they are [Shared]. An exclusive lease inside a shared one is [ErrInvalid], and so is this
+// option together with [Permits].
+func Reentrant() Option {
+	return onlyFor("Reentrant", []operation{opLock, opTryLock}, func(r *request) error {
+		r.reentrant = true
+		return nil
+	})
+}
+
 // Permits lets up to n callers of Lock, TryLock and Lead hold the key at once, where n is from 1 to
 // 64. Each gets its own [Lease.Permit]. It needs a single key, and excludes [Shared].
 func Permits(n int) Option {
@@ -146,8 +160,11 @@ type request struct {
 	owner      string
 	occurrence string
 	shared     bool
+	reentrant  bool
 	skipIfHeld bool
 	permits    *int
+	// sidecar is the identity of the transport.
+	sidecar any
 
 	wait, ttl, maxHold, minHold, margin, keep optionalDuration
 }
@@ -172,6 +189,9 @@ func newRequest(op operation, policy string, keys []string, options []Option) (*
 		if err := option(r); err != nil {
 			return nil, err
 		}
+	}
+	if r.reentrant && r.permits != nil {
+		return nil, invalid("invalid_field", "Reentrant excludes Permits; remove one of them")
 	}
 	if !r.wait.isSet && !r.skipIfHeld {
 		r.wait = optionalDuration{unlimited, true}

@@ -71,7 +71,8 @@ func TestReadmeWorksInAnEmptyProject(t *testing.T) {
 	command.Env = append(os.Environ(), "CHECKOUT="+checkout, "GOPROXY=off", "PAWL_URL=memory:")
 
 	output, err := command.CombinedOutput()
-	want := "writing with the token 1\nsyncing\nreporting\nleading\nreported twice: false\n"
+	want := "writing with the token 1\nsyncing\nreporting\nleading\nsharing the outer lease\n" +
+		"reported twice: false\n"
 	if err != nil || !strings.HasSuffix(string(output), want) {
 		t.Fatalf("got %v and the output:\n%s\nwant it to end with:\n%s", err, output, want)
 	}

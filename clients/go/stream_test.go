@@ -70,7 +70,7 @@ func (s *pausedStream) catchUp()           { s.observer.ended(leaseEnd{reason: "
 
 func TestCheckFindsAnUnreadLossLongBeforeTheDeadline(t *testing.T) {
 	g := grant{deadline: newDeadline(time.Hour, time.Now().Add(time.Hour))}
-	lease := newLease(t.Context(), []string{"k"}, new(pausedStream), g, time.Second)
+	lease := newLease(t.Context(), &request{keys: []string{"k"}}, new(pausedStream), g, time.Second)
 
 	if loss := asKind(lease.Check(), ErrLost); loss == nil || loss.Reason != "not_owner" {
 		t.Errorf("got %v, want the sidecar's loss", loss)
@@ -83,7 +83,7 @@ func TestFormattingNeverRevealsTheLeaseID(t *testing.T) {
 		t.Fatal(err)
 	}
 	lease.Release()
-	<-lease.stream.(*httpStream).ctx.Done()
+	<-lease.state.stream.(*httpStream).ctx.Done()
 
 	for _, verb := range []string{"%v", "%+v", "%#v", "%s", "%q"} {
 		if text := fmt.Sprintf(verb, lease); strings.Contains(text, secretLeaseID) {
@@ -143,9 +143,9 @@ func TestDeadlinePassesWhileTheMachineIsSuspended(t *testing.T) {
 	defer lease.Release()
 
 	// An hour passes on the wall clock alone.
-	lease.mu.Lock()
-	lease.deadline.wall = lease.deadline.wall.Add(-time.Hour)
-	lease.mu.Unlock()
+	lease.state.mu.Lock()
+	lease.state.deadline.wall = lease.state.deadline.wall.Add(-time.Hour)
+	lease.state.mu.Unlock()
 
 	if err := lease.Check(); !errors.Is(err, ErrLost) {
 		t.Errorf("got %v, want a loss", err)

@@ -12,6 +12,8 @@ type transport interface {
 	acquire(ctx context.Context, r *request, log *slog.Logger) (stream, grant, error)
 	// holder returns nil if the key is free.
 	holder(ctx context.Context, policy, key string) (*Holder, error)
+	// identity is equal for the transports of one sidecar.
+	identity() any
 	closeIdleConnections()
 }
 

@@ -41,7 +41,7 @@ def tokens_increase_under_eight_callers(scene):
 
 @scenario(double=True)
 def a_try_and_a_bounded_wait(scene):
-    """The holder is the same client, so this also shows that locks are not re-entrant."""
+    """The holder is the same client, which makes no difference."""
     probe = scene.probe()
     first = probe.lock("k", owner="first")
 

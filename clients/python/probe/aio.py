@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import contextvars
 import json
 import sys
 
@@ -15,12 +16,13 @@ class Call:
     def __init__(self, command):
         self.command = command
         self.lease = None
+        self.context = None
         self.task = None
         self.watcher = None
         self.finishes = asyncio.Queue()
 
     def adopt(self, lease):
-        self.lease = lease
+        self.lease, self.context = lease, contextvars.copy_context()
         self.watcher = asyncio.create_task(self.report_loss())
         return protocol.describe_lease(lease)
 
@@ -35,7 +37,7 @@ class Call:
         protocol.write_if_released(self.command, lease)
 
     async def work(self, lease):
-        self.lease = lease
+        self.lease, self.context = lease, contextvars.copy_context()
         self.watcher = asyncio.create_task(self.report_release(lease))
         protocol.write(self.command, event="started", **protocol.describe_lease(lease))
 
@@ -64,7 +66,8 @@ class Probe:
         async for line in lines:
             command = json.loads(line)
             call = self.calls[command["id"]] = Call(command)
-            call.task = asyncio.create_task(self.reply(call))
+            context = protocol.context(command, self.calls)
+            call.task = asyncio.create_task(self.reply(call), context=context)
 
     async def reply(self, call):
         try:

@@ -1,6 +1,7 @@
 """The conformance probe of `pawl.Client`. Each command runs on its own thread."""
 
 import contextlib
+import contextvars
 import json
 import queue
 import sys
@@ -18,11 +19,12 @@ import pawl
 class Call:
     command: dict
     lease: pawl.Lease | None = None
+    context: contextvars.Context | None = None
     cancel: threading.Event = field(default_factory=threading.Event)
     finishes: queue.SimpleQueue = field(default_factory=queue.SimpleQueue)
 
     def adopt(self, lease):
-        self.lease = lease
+        self.lease, self.context = lease, contextvars.copy_context()
         lease.on_lost(self.report_loss)
         return protocol.describe_lease(lease)
 
@@ -50,7 +52,8 @@ class Probe:
         for line in sys.stdin.buffer:
             command = json.loads(line)
             call = self.calls[command["id"]] = Call(command)
-            threading.Thread(target=self.reply, args=[call], daemon=True).start()
+            context = protocol.context(command, self.calls)
+            threading.Thread(target=self.reply, args=[call], daemon=True, context=context).start()
 
     def reply(self, call):
         try:

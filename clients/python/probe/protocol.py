@@ -2,11 +2,13 @@
 
 import asyncio
 import concurrent.futures
+import contextvars
 import json
 import logging
 import os
 import time
 from datetime import timedelta
+from typing import Any
 
 import pawl
 from pawl.testing import MemorySidecar
@@ -15,6 +17,7 @@ OPTIONS = {
     "policy": "policy",
     "owner": "owner",
     "shared": "shared",
+    "reentrant": "reentrant",
     "permits": "permits",
     "occurrence": "occurrence",
     "skipIfHeld": "skip_if_held",
@@ -46,6 +49,12 @@ def options(command):
 
 def key(command):
     return command["keys"] if "keys" in command else command["key"]
+
+
+def context(command: dict[str, Any], calls: dict[int, Any]) -> contextvars.Context:
+    """Returns the context in which a command runs."""
+    outer = calls.get(command.get("inside", 0))
+    return outer.context.copy() if outer else contextvars.Context()
 
 
 def write(command, **message):

@@ -21,6 +21,11 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// the cancellation (invariant: Cancellation).
 pub(crate) async fn acquire(client: &Client, request: &AcquireRequest) -> Result<Lease, Error> {
     request.validate()?;
+    if let Some(outer) = &request.outer
+        && let Some(lease) = outer.acquire(&client.transport, request).await?
+    {
+        return Ok(lease);
+    }
 
     let clock = client.transport.clock();
     let wait_until = match request.wait {
@@ -85,7 +90,13 @@ impl Attempt<'_> {
         let grant = self.wait_for_grant(stream.as_mut()).await?;
         let margin = choose_margin(self.request.margin, &grant);
         let valid_margin = margin.as_ref().copied().unwrap_or_default();
-        let lease = Lease::start(self.transport.clone(), stream, grant, valid_margin);
+        let lease = Lease::start(
+            self.transport.clone(),
+            self.request,
+            stream,
+            grant,
+            valid_margin,
+        );
 
         // The process may have been paused since the grant was sent.
         if let Err(error) = margin.and_then(|_| Ok(lease.check()?)) {

@@ -20,7 +20,8 @@ const DEFAULT_RETRY_FOR: Duration = Duration::from_secs(10);
 /// Create one client, and clone it wherever it is needed. Clones share their idle connections, and
 /// may be used in different runtimes. A lease stays valid when its client is dropped.
 ///
-/// Locks are not re-entrant: a task that acquires a key twice waits for itself.
+/// A task that acquires a key twice waits for itself, unless it passes its lease to
+/// [`reentrant`](Acquire::reentrant).
 #[derive(Debug, Clone)]
 pub struct Client {
     pub(crate) transport: Transport,

@@ -22,6 +22,7 @@ use crate::request::AcquireRequest;
 use crate::transport::{Event, EventStream, Grant, ReleaseKind};
 
 mod address;
+mod enclosing_run;
 mod exchange;
 mod pool;
 mod socket;
@@ -29,6 +30,7 @@ mod sse;
 mod wire;
 
 use address::Address;
+use enclosing_run::RunLease;
 use exchange::{Exchange, ResponsePart};
 use pool::ConnectionPool;
 use sse::SseParser;
@@ -43,8 +45,9 @@ pub(crate) struct HttpTransport {
     pub(crate) clock: Clock,
     /// Sends the releases of dropped leases.
     pub(crate) background: Background,
-    url: String,
+    pub(crate) url: String,
     token_file: Option<PathBuf>,
+    enclosing_runs: Vec<RunLease>,
     pool: Arc<ConnectionPool>,
 }
 
@@ -61,11 +64,17 @@ impl HttpTransport {
             background: Background::new(),
             url,
             token_file,
+            enclosing_runs: RunLease::from_env(),
             pool: Arc::new(ConnectionPool::new(address)),
         })
     }
 
     pub(crate) async fn open(&self, request: &AcquireRequest) -> Result<HttpStream, Error> {
+        if !self.enclosing_runs.is_empty() {
+            // This is rare, and would make the future of every acquire larger.
+            Box::pin(self.check_enclosing_runs(request)).await?;
+        }
+
         let head = Request::post(wire::acquire_path(request))
             .header(ACCEPT, "text/event-stream")
             .header(CONTENT_TYPE, "application/json");

@@ -12,7 +12,7 @@ use crate::acquire::acquire;
 use crate::client::Client;
 use crate::clock::MAX_DURATION;
 use crate::error::{Error, RunError};
-use crate::lease::Lease;
+use crate::lease::{Lease, OuterLease};
 use crate::request::{AcquireRequest, QueueCallback, Wait};
 
 /// How long `lead` pauses before it campaigns again.
@@ -135,6 +135,27 @@ impl<Op> Acquire<Op> {
     }
 }
 
+/// An operation that can be [nested](Acquire::reentrant): [`Lock`] or [`TryLock`].
+pub trait Nestable {}
+
+impl Nestable for Lock {}
+impl Nestable for TryLock {}
+
+impl<Op: Nestable> Acquire<Op> {
+    /// Shares `outer` if that is a lease of this key, and has not been released or dropped.
+    /// Otherwise the acquire is an ordinary one.
+    ///
+    /// The new lease has the token and the loss of `outer`, whose times apply. The key is free when
+    /// both have ended. Unlike clones, the inner leases of one outer lease exclude each other,
+    /// unless they are shared. To nest deeper, pass the inner lease.
+    ///
+    /// An exclusive lease inside a shared one is [`Error::Invalid`], and so is `permits`.
+    pub fn reentrant(mut self, outer: &Lease) -> Self {
+        self.request.outer = Some(OuterLease::new(outer));
+        self
+    }
+}
+
 impl Acquire<Lock> {
     /// Limits the wait for a busy key. With zero, such a key is refused at once. The policy's
     /// `acquire.maxWait` does not apply.
@@ -220,6 +241,7 @@ impl Acquire<Once> {
     }
 
     /// Runs `work` under the lock unless the job is done, and marks the job if the work succeeds.
+    /// The mark waits for the [nested](Acquire::reentrant) leases of the work.
     ///
     /// A loss does not cancel the work, because dropping a future does not stop what it has
     /// started. The work has to watch [`Lease::lost`], and should return once it has stopped.

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use crate::clock::MAX_DURATION;
 use crate::error::Error;
+use crate::lease::OuterLease;
 
 /// The policy name that stands for the sidecar's only policy.
 pub(crate) const ONLY_POLICY: &str = "-";
@@ -19,6 +20,8 @@ pub(crate) struct AcquireRequest {
     pub(crate) wait: Wait,
     pub(crate) skip_if_held: bool,
     pub(crate) is_shared: bool,
+    /// The lease that a re-entrant acquire may share.
+    pub(crate) outer: Option<OuterLease>,
     pub(crate) permits: Option<u32>,
     pub(crate) owner: Option<String>,
     pub(crate) ttl: Option<Duration>,
@@ -58,6 +61,10 @@ impl AcquireRequest {
             let detail = "the list of keys is empty; pass at least one key";
             return Err(Error::invalid("invalid_key", detail));
         }
+        if self.outer.is_some() && self.permits.is_some() {
+            let detail = "reentrant excludes permits; remove one of them";
+            return Err(Error::invalid("invalid_field", detail));
+        }
 
         for (name, duration) in [
             ("ttl", self.ttl),
@@ -72,5 +79,13 @@ impl AcquireRequest {
             }
         }
         Ok(())
+    }
+}
+
+/// Returns the key that the sidecar gives a permit.
+pub(crate) fn permit_key(key: &str, permit: u32) -> String {
+    match permit {
+        0 => key.to_owned(),
+        _ => format!("{key}~{permit}"),
     }
 }

@@ -109,6 +109,10 @@ impl MemorySidecar {
         self.table().reset();
     }
 
+    pub(crate) fn is_same(&self, other: &Self) -> bool {
+        Arc::ptr_eq(&self.0, &other.0)
+    }
+
     pub(crate) fn open(&self, request: &AcquireRequest) -> Result<MemoryStream, Error> {
         check_request(request)?;
         Ok(MemoryStream::open(self.clone(), request))

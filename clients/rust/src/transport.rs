@@ -83,6 +83,14 @@ impl Transport {
         matches!(self, Self::Http(_)).then_some(MAX_SILENCE)
     }
 
+    pub(crate) fn is_same_sidecar(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Http(own), Self::Http(other)) => own.url == other.url,
+            (Self::Memory(own), Self::Memory(other)) => own.is_same(other),
+            _ => false,
+        }
+    }
+
     /// Sends an acquire.
     pub(crate) async fn open(
         &self,

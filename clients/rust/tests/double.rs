@@ -163,3 +163,50 @@ async fn reset_forgets_leases_holds_marks_and_failures() {
     let both = locks.try_lock_all(["leased", "held", "leased"]).await;
     assert_eq!(both.unwrap().unwrap().keys(), ["leased", "held"]);
 }
+
+#[tokio::test]
+async fn dropping_the_last_of_nested_leases_frees_the_key() {
+    let locks = MemorySidecar::new().client();
+
+    let outer = locks.lock("k").await.unwrap();
+    let first = locks.lock("k").reentrant(&outer).await.unwrap();
+    drop(first);
+    let second = locks
+        .try_lock("k")
+        .reentrant(&outer)
+        .await
+        .unwrap()
+        .unwrap();
+
+    // A clone of a released lease keeps nothing locked.
+    outer.clone().release().await.unwrap();
+    assert!(locks.try_lock("k").await.unwrap().is_none());
+    drop(second);
+    let next = locks.try_lock("k").await.unwrap().unwrap();
+    assert!(next.token() > outer.token());
+
+    let inner = locks.lock("k").reentrant(&next).await.unwrap();
+    drop(next);
+    assert!(locks.try_lock("k").await.unwrap().is_none());
+    inner.release().await.unwrap();
+    assert!(locks.try_lock("k").await.unwrap().is_some());
+}
+
+#[tokio::test]
+async fn a_cancelled_job_stops_its_inner_lease_which_keeps_the_key() {
+    let locks = MemorySidecar::new().client();
+    let (sender, receiver) = oneshot::channel();
+
+    let job = locks.once("k").occurrence("today").run(async |outer| {
+        let inner = locks.lock("k").reentrant(&outer).await?;
+        sender.send(inner).unwrap();
+        Ok::<_, Error>(())
+    });
+    let inner = tokio::select! {
+        result = job => panic!("the job has not waited for its inner lease: {result:?}"),
+        inner = receiver => inner.unwrap(),
+    };
+
+    assert_eq!(inner.lost().await.reason, "cancelled");
+    assert!(locks.try_lock("k").await.unwrap().is_none());
+}

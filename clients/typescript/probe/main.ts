@@ -1,5 +1,6 @@
 /** The probe of the conformance suite. clients/conformance/README.md specifies its protocol. */
 
+import { AsyncLocalStorage } from "node:async_hooks";
 import { createInterface } from "node:readline";
 import { inspect } from "node:util";
 import { Client, HeldError, type Lease, LostError, PawlError } from "@pawl/client";
@@ -12,6 +13,8 @@ interface Command {
   key: string;
   keys?: string[];
   options?: object;
+  inside?: number;
+  encloses?: boolean;
   error?: string | null;
   busyMs?: number;
   callbackMs?: number;
@@ -23,6 +26,8 @@ interface Command {
 interface Call {
   cancellation: AbortController;
   lease?: Lease;
+  /** Runs a function in the context of the code under the lease. */
+  enter?: ReturnType<typeof AsyncLocalStorage.snapshot>;
   finish?: (error?: string | null) => void;
 }
 
@@ -58,6 +63,7 @@ function adopt({ id, callbackMs }: Command, call: Call, lease: Lease): object {
   };
 
   call.lease = lease;
+  call.enter = AsyncLocalStorage.snapshot();
   if (signal.aborted) {
     void onLoss();
   } else {
@@ -76,6 +82,14 @@ function work(command: Command, call: Call, lease: Lease): Promise<void> {
   });
 }
 
+/** Only the lease of `withLock` nests. Its work lasts until the driver has released that lease. */
+function lockInScope(command: Command, call: Call, options: object): Promise<object> {
+  return new Promise((resolve, reject) => {
+    const hold = (lease: Lease) => new Promise(() => resolve(adopt(command, call, lease)));
+    client.withLock(command.keys ?? command.key, hold, options).catch(reject);
+  });
+}
+
 /** Returns the fields of the reply, if it has any. */
 async function execute(command: Command, call: Call): Promise<unknown> {
   const { op, key, keys = key } = command;
@@ -91,6 +105,9 @@ async function execute(command: Command, call: Call): Promise<unknown> {
       return client.close();
     case "lock":
     case "tryLock": {
+      if (op === "lock" && (command.encloses || "reentrant" in options)) {
+        return lockInScope(command, call, options);
+      }
       const granted = await client[op](keys, options);
       return granted && adopt(command, call, granted);
     }
@@ -152,7 +169,10 @@ createInterface({ input: process.stdin }).on("line", (line) => {
   const call = { cancellation: new AbortController() };
   calls.set(command.id, call);
 
-  execute(command, call).then(
+  const start = () => execute(command, call);
+  const enter = calls.get(command.inside ?? 0)?.enter;
+
+  (enter ? enter(start) : start()).then(
     (ok) => send({ id: command.id, ok: ok ?? {} }),
     (error) => send({ id: command.id, error: describe(error) }),
   );

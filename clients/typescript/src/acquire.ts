@@ -29,6 +29,10 @@ export async function acquire(
     let stream: Stream | undefined;
 
     try {
+      if (transport.enclosingRuns) {
+        await transport.enclosingRuns.check(request);
+        request.signal?.throwIfAborted();
+      }
       stream = transport.open(request);
       return await receiveLease(stream, request);
     } catch (error) {

@@ -4,6 +4,7 @@ import { acquire } from "./acquire.js";
 import { AlreadyDoneError, HeldError, type Holder, LostError, UnavailableError } from "./errors.js";
 import { HttpTransport } from "./http.js";
 import type { Lease, StreamLease, Work } from "./lease.js";
+import { checkCovers, enclose, findOuter, type Scope, warnIfWaitingFor } from "./nesting.js";
 import type {
   ClientOptions,
   LeadOptions,
@@ -11,8 +12,10 @@ import type {
   LockOptions,
   OnceOptions,
   TryLockOptions,
+  WithLockOptions,
 } from "./options.js";
 import { type AcquireRequest, buildRequest, checkOptionNames, toLimit } from "./request.js";
+import { ScopedLease } from "./scoped-lease.js";
 import { MemorySidecar } from "./testing.js";
 import { sleep } from "./time.js";
 import type { Transport } from "./transport.js";
@@ -29,8 +32,8 @@ export type OnceResult<T> = { ran: true; value: T } | { ran: false; value?: unde
  * Acquires locks through the sidecar. Create one for each thread, and use it everywhere.
  *
  * Every operation can reject with an {@link UnavailableError}, with an `InvalidError`, or with the
- * reason of its `signal`. Locks are not re-entrant: a caller that acquires a key twice waits for
- * itself.
+ * reason of its `signal`. A caller that acquires a key twice waits for itself, unless both are
+ * calls of {@link Client.withLock} and the inner one is `reentrant`.
  *
  * @example
  * ```ts
@@ -41,6 +44,7 @@ export type OnceResult<T> = { ran: true; value: T } | { ran: false; value?: unde
  */
 export class Client implements Disposable {
   readonly #transport: Transport;
+  readonly #sidecar: string | MemorySidecar;
   readonly #policy: string;
   readonly #retryForMs: number;
 
@@ -57,6 +61,7 @@ export class Client implements Disposable {
     const double = options.sidecar ?? (url === "memory:" ? MemorySidecar.shared() : undefined);
 
     this.#transport = double?.transport ?? new HttpTransport(url, tokenFile);
+    this.#sidecar = double ?? url;
     this.#policy = options.policy || process.env.PAWL_POLICY || "-";
     this.#retryForMs =
       toLimit("retryForMs", options.retryForMs) ?? (double ? 0 : DEFAULT_RETRY_FOR_MS);
@@ -82,10 +87,10 @@ export class Client implements Disposable {
   async withLock<T>(
     key: string | readonly string[],
     work: Work<T>,
-    options: LockOptions = {},
+    options: WithLockOptions = {},
   ): Promise<T> {
-    const lease = await this.#acquire(buildRequest("lock", this.#policy, key, options));
-    return lease.run(work);
+    const scope = await this.#acquireScope(buildRequest("withLock", this.#policy, key, options));
+    return scope.lease.run(enclose(scope, work));
   }
 
   /**
@@ -114,7 +119,8 @@ export class Client implements Disposable {
    * succeeds. By default it waits for another caller's run, and takes over if that run fails.
    *
    * If `signal` is aborted when the work returns, the run is not marked, because the work may have
-   * stopped early. The call then rejects with the signal's reason.
+   * stopped early. The call then rejects with the signal's reason. The mark waits for the
+   * `reentrant` leases of the work.
    *
    * @throws {@link HeldError} if the key is busy after `waitMs`, or with `skipIfHeld`.
    * @throws {@link LostError} if the lease was lost. The run is not marked.
@@ -124,8 +130,8 @@ export class Client implements Disposable {
   async once<T>(key: string, work: Work<T>, options: OnceOptions): Promise<OnceResult<T>> {
     try {
       const request = buildRequest("once", this.#policy, key, options);
-      const lease = await this.#acquire(request);
-      return { ran: true, value: await lease.run(work, request) };
+      const scope = await this.#acquireScope(request);
+      return { ran: true, value: await scope.lease.run(enclose(scope, work), request) };
     } catch (error) {
       if (error instanceof AlreadyDoneError) {
         return { ran: false };
@@ -146,13 +152,13 @@ export class Client implements Disposable {
     const { signal, onError = (error) => process.emitWarning(error) } = options;
 
     while (true) {
-      let lease: StreamLease | undefined;
+      let scope: Scope | undefined;
       try {
-        lease = await this.#acquire(request);
-        return await lease.run(work);
+        scope = await this.#acquireScope(request);
+        return await scope.lease.run(enclose(scope, work));
       } catch (error) {
         // The work may fail because of another lock, which is an error like any other.
-        const isFromWork = lease && !lease.isLost;
+        const isFromWork = scope && !scope.lease.loss;
         if (isFromWork || !(error instanceof LostError || error instanceof UnavailableError)) {
           throw error;
         }
@@ -187,6 +193,23 @@ export class Client implements Disposable {
   }
 
   #acquire(request: AcquireRequest): Promise<StreamLease> {
+    const outer = findOuter(this.#sidecar, request);
+    if (outer) {
+      warnIfWaitingFor(outer, request);
+    }
     return acquire(this.#transport, request, this.#retryForMs);
+  }
+
+  async #acquireScope(request: AcquireRequest): Promise<Scope> {
+    const sidecar = this.#sidecar;
+    const outer = request.reentrant && findOuter(sidecar, request);
+    if (outer) {
+      checkCovers(outer, request);
+      return { sidecar, request, lease: await outer.lease.nest(request), lock: outer.lock };
+    }
+
+    const lease = new ScopedLease(await this.#acquire(request), request);
+    const lock = { keys: [...lease.tokens.keys()], isShared: request.shared ?? false };
+    return { sidecar, request, lease, lock };
   }
 }

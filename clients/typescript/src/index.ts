@@ -24,4 +24,5 @@ export type {
   OnceOptions,
   PermitOptions,
   TryLockOptions,
+  WithLockOptions,
 } from "./options.js";

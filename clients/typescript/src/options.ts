@@ -59,10 +59,21 @@ export interface TryLockOptions extends PermitOptions {
   shared?: boolean | undefined;
 }
 
-/** The options of `lock` and `withLock`. */
+/** The options of `lock`. */
 export interface LockOptions extends TryLockOptions {
   /** How long to wait for a busy key. Default: `Infinity`. */
   waitMs?: number | undefined;
+}
+
+/** The options of `withLock`. */
+export interface WithLockOptions extends LockOptions {
+  /**
+   * Shares a lease of the key, if the caller runs in the work of its `withLock`, `once` or `lead`.
+   * The new lease then has the token and the loss of that one, and the key is free when both have
+   * ended. Concurrent calls inside one lease still exclude each other, unless they are `shared`.
+   * An exclusive lease inside a shared one is an `InvalidError`, and so is `permits`.
+   */
+  reentrant?: boolean | undefined;
 }
 
 /** The options of `once`, which needs `occurrence`, `keepMs` or both. */

@@ -2,7 +2,7 @@
 
 import { inspect, types } from "node:util";
 import { InvalidError } from "./errors.js";
-import type { LockOptions, OnceOptions } from "./options.js";
+import type { OnceOptions, WithLockOptions } from "./options.js";
 
 /** The longest duration that the API can express. */
 export const MAX_DURATION_MS = 99_999 * 3_600_000;
@@ -10,6 +10,7 @@ export const MAX_DURATION_MS = 99_999 * 3_600_000;
 const LEASE_OPTIONS = ["policy", "owner", "ttlMs", "maxHoldMs", "minHoldMs", "marginMs", "signal"];
 const OPTIONS = {
   lock: [...LEASE_OPTIONS, "permits", "shared", "waitMs"],
+  withLock: [...LEASE_OPTIONS, "permits", "shared", "waitMs", "reentrant"],
   tryLock: [...LEASE_OPTIONS, "permits", "shared"],
   once: [...LEASE_OPTIONS, "occurrence", "keepMs", "waitMs", "skipIfHeld"],
   lead: [...LEASE_OPTIONS, "permits", "onError"],
@@ -19,7 +20,7 @@ const OPTIONS = {
 export type Operation = keyof typeof OPTIONS;
 
 /** A validated acquire. Its `waitMs` is absent only with `skipIfHeld`. */
-export interface AcquireRequest extends LockOptions, OnceOptions {
+export interface AcquireRequest extends WithLockOptions, OnceOptions {
   policy: string;
   keys: readonly [string, ...string[]];
   isOnce: boolean;
@@ -31,9 +32,12 @@ export function buildRequest(
   operation: Operation,
   defaultPolicy: string,
   key: string | readonly string[],
-  options: LockOptions & OnceOptions,
+  options: WithLockOptions & OnceOptions,
 ): AcquireRequest {
   checkOptionNames(operation, options, OPTIONS[operation]);
+  if (options.reentrant && options.permits !== undefined) {
+    throw new InvalidError("reentrant excludes permits; remove one of them", "invalid_field");
+  }
 
   const isOnce = operation === "once";
   const skipIfHeld = operation === "tryLock" || options.skipIfHeld;
@@ -50,6 +54,7 @@ export function buildRequest(
     isOnce,
     skipIfHeld,
     shared: options.shared,
+    reentrant: options.reentrant,
     permits: toPermits(options.permits),
     owner: options.owner,
     signal: options.signal,
@@ -72,8 +77,8 @@ export function checkOptionNames(what: string, options: object, known: readonly 
 
   const unknown = Object.keys(options).find((name) => !known.includes(name));
   if (unknown !== undefined) {
-    const message = `${what} has no option ${unknown}; use ${known.join(", ")}`;
-    throw new InvalidError(message, "invalid_field");
+    const remedy = unknown === "reentrant" ? "only withLock has it" : `use ${known.join(", ")}`;
+    throw new InvalidError(`${what} has no option ${unknown}; ${remedy}`, "invalid_field");
   }
 }
 

@@ -1,5 +1,6 @@
 /** The interface that both the sidecar's HTTP API and the test double implement. */
 
+import type { EnclosingRuns } from "./enclosing-run.js";
 import type { Holder } from "./errors.js";
 import type { AcquireRequest } from "./request.js";
 import type { Instant } from "./time.js";
@@ -50,6 +51,8 @@ export type ReleaseKind = "plain" | "mark" | "giveUp";
 
 /** Opens streams. */
 export interface Transport {
+  /** Is absent unless this process runs under `pawl run`, with a real sidecar. */
+  readonly enclosingRuns?: EnclosingRuns | undefined;
   /** Sends an acquire. Throws an `UnavailableError` or `InvalidError` if it cannot be sent. */
   open(request: AcquireRequest): Stream;
   /** Returns `null` if the key is free. */

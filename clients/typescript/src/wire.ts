@@ -134,16 +134,18 @@ function decodeDeadline(event: Fields): Instant {
 /** What the sidecar knows of a key. */
 export interface KeyState {
   holder: Holder | null;
+  policy: string;
+  holders: readonly { fencingToken?: number; mode: string }[];
 }
 
 /** Throws an `UnavailableError` for anything else, such as the response of another server. */
 export function decodeKeyState(body: string): KeyState {
   try {
-    const { held, owner = "an unknown owner", fencingToken } = JSON.parse(body);
+    const { held, owner = "an unknown owner", fencingToken, policy, holders } = JSON.parse(body);
     if (typeof held !== "boolean") {
       throw new TypeError("expected a boolean");
     }
-    return { holder: held ? { owner, token: fencingToken } : null };
+    return { holder: held ? { owner, token: fencingToken } : null, policy, holders: [...holders] };
   } catch {
     throw new UnavailableError("the response is not the state of a key", "no_sidecar");
   }

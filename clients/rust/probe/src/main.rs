@@ -87,7 +87,7 @@ impl Probe {
 
         match call.op() {
             "lock" | "tryLock" | "once" | "lead" => {
-                return call.acquire(&self.client()?).await;
+                return call.acquire(&self.client()?, self.outer_lease(call)).await;
             }
             "holder" => return call.holder(&self.client()?).await,
             "client" => *self.client.lock() = Some(build_client(&command["options"])?),
@@ -121,6 +121,13 @@ impl Probe {
         self.client.lock().clone().ok_or_else(|| missing("client"))
     }
 
+    /// Returns the lease that a re-entrant acquire is passed.
+    fn outer_lease(&self, call: &Call) -> Option<Lease> {
+        let is_reentrant = call.command["options"]["reentrant"] == true;
+        let id = call.command["inside"].as_u64().filter(|_| is_reentrant)?;
+        self.calls.lock().get(&id)?.lease().ok()
+    }
+
     fn target(&self, call: &Call) -> Result<Arc<Call>, Failure> {
         let id = call.command["call"].as_u64();
         let target = id.and_then(|id| self.calls.lock().get(&id).cloned());
@@ -149,7 +156,7 @@ impl Call {
     }
 
     /// Runs one of the four operations.
-    async fn acquire(&self, client: &Client) -> Result<Value, Failure> {
+    async fn acquire(&self, client: &Client, outer: Option<Lease>) -> Result<Value, Failure> {
         let options = &self.command["options"];
         let flag = |name: &str| (options[name] == true).then_some(());
         let wait = duration(&options["waitMs"])?;
@@ -161,12 +168,14 @@ impl Call {
                 let lock = set(lock, wait, Acquire::<Lock>::wait);
                 let lock = set(lock, flag("shared"), |lock, ()| lock.shared());
                 let lock = set(lock, permits, Acquire::<Lock>::permits);
+                let lock = set(lock, outer.as_ref(), Acquire::reentrant);
                 Ok(self.adopt(&lock.await?))
             }
             "tryLock" => {
                 let lock: Acquire<TryLock> = configure(client.try_lock_all(self.keys()), options)?;
                 let lock = set(lock, flag("shared"), |lock, ()| lock.shared());
                 let lock = set(lock, permits, Acquire::<TryLock>::permits);
+                let lock = set(lock, outer.as_ref(), Acquire::reentrant);
                 Ok(lock.await?.map_or(json!({}), |lease| self.adopt(&lease)))
             }
             "once" => {

@@ -28,6 +28,14 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
 /// What the sidecar knows of a key.
 pub(crate) struct KeyState {
     pub(crate) holder: Option<Holder>,
+    pub(super) policy: String,
+    /// The holders whose token is known.
+    pub(super) leases: Vec<KeyLease>,
+}
+
+pub(super) struct KeyLease {
+    pub(super) token: u64,
+    pub(super) is_shared: bool,
 }
 
 pub(super) fn acquire_path(request: &AcquireRequest) -> String {
@@ -176,7 +184,18 @@ pub(super) fn decode_key_state(body: &[u8]) -> Option<KeyState> {
         owner: owner.to_owned(),
         token: state["fencingToken"].as_u64(),
     });
-    Some(KeyState { holder })
+    let leases = state["holders"].as_array()?.iter().filter_map(|holder| {
+        Some(KeyLease {
+            token: holder["fencingToken"].as_u64()?,
+            is_shared: holder["mode"] == "shared",
+        })
+    });
+
+    Some(KeyState {
+        holder,
+        policy: state["policy"].as_str()?.to_owned(),
+        leases: leases.collect(),
+    })
 }
 
 fn decode_millis(value: &Value) -> Option<Duration> {

@@ -8,7 +8,7 @@ use tracing::debug;
 use super::{Lease, Shared};
 use crate::clock::Instant;
 use crate::error::{Error, Lost};
-use crate::transport::{ReleaseKind, Transport};
+use crate::transport::{EventStream, ReleaseKind, Transport};
 
 /// How long a release waits for its response. Closing the stream releases the lease too.
 const RELEASE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -26,7 +26,8 @@ impl Lease {
     ///
     /// It waits for the sidecar for at most about 2 s, and at most 0.5 s beyond the deadline.
     /// Without a response it still succeeds, because closing the connection releases the lease too.
-    /// Calling it on another clone sends nothing, and has the same result.
+    /// Calling it on another clone sends nothing, and has the same result. Of
+    /// [nested](crate::Acquire::reentrant) leases, only the last one frees the key.
     ///
     /// # Errors
     /// The lease was lost before this call, so the end of the work was not protected.
@@ -43,6 +44,9 @@ impl Lease {
 
     /// Like [`release`](Self::release), but succeeds only if the job is marked as done.
     pub(crate) async fn mark_and_release(self) -> Result<(), Error> {
+        // If this fails, the lease has ended, which the release reports.
+        let _ = self.wait_for_inner().await;
+
         match self.end(ReleaseKind::Mark).await? {
             ReleaseKind::Mark => Ok(()),
             ReleaseKind::Plain | ReleaseKind::GiveUp => Err(Lost::released(self.keys()).into()),
@@ -51,9 +55,12 @@ impl Lease {
 
     /// Begins the release unless that has happened, and waits for its end. Returns its kind.
     async fn end(&self, requested: ReleaseKind) -> Result<ReleaseKind, Error> {
-        let kind = self.0.begin_release(requested)?;
+        if !self.0.leave()? {
+            return Ok(ReleaseKind::Plain);
+        }
+        let kind = self.0.shared.begin_release(requested)?;
 
-        let lease = Arc::clone(&self.0);
+        let lease = Arc::clone(&self.0.shared);
         #[expect(
             clippy::disallowed_methods,
             reason = "a release must outlive a cancelled caller, and its timeouts bound the task"
@@ -64,7 +71,7 @@ impl Lease {
         });
         let result = task.await.unwrap_or_else(|error| Err(not_marked(error)));
 
-        match &self.0.state.lock().loss {
+        match &self.0.shared.state.lock().loss {
             Some(lost) => Err(lost.clone().into()),
             None => result.map(|()| kind),
         }
@@ -167,16 +174,12 @@ impl Shared {
         let deadline = self.state.lock().deadline;
         deadline.min(self.transport.clock().now() + timeout)
     }
-}
 
-/// Sends the `DELETE` of a lease that was not released. The sidecar would take the mere end of the
-/// stream for a crash, and apply the lock delay.
-impl Drop for Shared {
-    fn drop(&mut self) {
-        let is_open = self.state.get_mut().stream.is_some();
-        let http = match &self.transport {
-            Transport::Http(http) if is_open => Arc::clone(http),
-            _ => return,
+    /// Sends the `DELETE` of a lease that was not released. The sidecar would take the mere end of
+    /// the stream for a crash, and apply the lock delay.
+    pub(super) fn release_in_background(&self) {
+        let Transport::Http(http) = &self.transport else {
+            return drop(self.take_stream());
         };
         let Ok(kind) = self.begin_release(ReleaseKind::Plain) else {
             return;
@@ -184,7 +187,7 @@ impl Drop for Shared {
 
         let give_up_at = self.give_up_time(kind);
         let (transport, grant) = (self.transport.clone(), Arc::clone(&self.grant));
-        let stream = self.state.get_mut().stream.take();
+        let stream = self.take_stream();
 
         // The timeout includes the time in the queue, so a frozen sidecar causes no backlog.
         http.background.run(async move {
@@ -192,6 +195,21 @@ impl Drop for Shared {
             debug!(keys = ?grant.keys, ?response, "released a dropped lease");
             drop(stream);
         });
+    }
+
+    fn take_stream(&self) -> Option<Box<dyn EventStream>> {
+        let mut state = self.state.lock();
+        state.reader.abort_all();
+        state.stream.take()
+    }
+}
+
+/// Completes a release whose task was dropped with its runtime.
+impl Drop for Shared {
+    fn drop(&mut self) {
+        if self.state.get_mut().stream.is_some() && !self.creator.has_forked() {
+            self.release_in_background();
+        }
     }
 }
 

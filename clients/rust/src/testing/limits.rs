@@ -39,14 +39,6 @@ pub(super) fn check_request(request: &AcquireRequest) -> Result<(), Error> {
     Ok(())
 }
 
-/// Returns the key that the sidecar gives a permit.
-pub(super) fn permit_key(key: &str, permit: u32) -> String {
-    match permit {
-        0 => key.to_owned(),
-        _ => format!("{key}~{permit}"),
-    }
-}
-
 /// Refuses the keys that the sidecar refuses.
 pub(super) fn check_key(key: &str) -> Result<(), Error> {
     let is_valid = (1..=MAX_KEY_BYTES).contains(&key.len())

@@ -4,10 +4,9 @@ use std::collections::{BTreeMap, HashMap};
 use std::task::Waker;
 
 use super::MemorySidecar;
-use super::limits::permit_key;
 use crate::clock::Instant;
 use crate::error::{Error, Holder, Lost};
-use crate::request::{AcquireRequest, ONLY_POLICY};
+use crate::request::{AcquireRequest, ONLY_POLICY, permit_key};
 
 /// The policy that `-` selects in a request, as under `pawl-sidecar --dev`.
 const DEFAULT_POLICY: &str = "default";

@@ -18,6 +18,17 @@ record AcquireRequest(String policy, List<String> keys, LockOptions options, boo
         throw InvalidException.key("the key " + key + " is not valid Unicode");
       }
     }
+    if (options.isSet(Option.REENTRANT) && options.get(Option.PERMITS).isPresent()) {
+      throw InvalidException.field("reentrant excludes permits; remove one of them");
+    }
+  }
+
+  static String permitKey(String key, int permit) {
+    return permit == 0 ? key : key + "~" + permit;
+  }
+
+  boolean isShared() {
+    return options.isSet(Option.SHARED);
   }
 
   /** Returns the wait, or nothing if the sidecar chooses it. {@link Durations#MAX} is unlimited. */

@@ -16,7 +16,6 @@ final class Acquirer {
   private static final Duration INITIAL_RETRY_DELAY = Duration.ofMillis(50);
   private static final Duration MAX_RETRY_DELAY = Duration.ofSeconds(1);
 
-  private final OwnLeases ownLeases = new OwnLeases();
   private final Transport transport;
   private final Duration retryFor;
 
@@ -26,11 +25,22 @@ final class Acquirer {
   }
 
   /** Returns a lease that is held, or nothing if the occurrence is already done. */
-  Optional<LeaseState> acquire(AcquireRequest request) throws InterruptedException {
-    ownLeases.warnIfHeld(request);
-    Optional<LeaseState> lease = acquireWithPreferredTtl(request);
-    lease.ifPresent(held -> ownLeases.add(request, held));
-    return lease;
+  Optional<Share> acquire(AcquireRequest request) throws InterruptedException {
+    if (Thread.interrupted()) {
+      throw new InterruptedException();
+    }
+
+    Object sidecar = transport.identity();
+    Optional<Share> share = OwnLeases.nest(sidecar, request);
+    if (share.isEmpty()) {
+      share = acquireWithPreferredTtl(request).map(lease -> new Share(sidecar, request, lease));
+    } else if (!share.get().isHeld()) {
+      // This reports the loss.
+      share.get().close(LeaseState::release);
+    }
+
+    share.ifPresent(OwnLeases::add);
+    return share;
   }
 
   private Optional<LeaseState> acquireWithPreferredTtl(AcquireRequest request)
@@ -62,6 +72,7 @@ final class Acquirer {
       Moment startedAt = Moment.now();
       LeaseStream stream = transport.newStream(request);
       try {
+        transport.checkEnclosingRuns(request);
         return attempt(request, stream);
       } catch (UnavailableException error) {
         // Time in the queue is not part of an outage, so a caller that has waited for hours still

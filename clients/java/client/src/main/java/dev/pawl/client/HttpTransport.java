@@ -30,6 +30,7 @@ final class HttpTransport implements Transport {
   private final String host;
   private final Optional<Path> tokenFile;
   private final ConnectionPool pool;
+  private final EnclosingRuns runs;
 
   HttpTransport(String url, Optional<Path> tokenFile) {
     SocketAddress address = parseUrl(url);
@@ -37,6 +38,7 @@ final class HttpTransport implements Transport {
     this.host = address instanceof InetSocketAddress ? URI.create(url).getAuthority() : "localhost";
     this.tokenFile = tokenFile;
     this.pool = new ConnectionPool(address);
+    this.runs = new EnclosingRuns(System.getenv().getOrDefault("PAWL_HELD", ""), this::inspect);
   }
 
   @Override
@@ -48,6 +50,16 @@ final class HttpTransport implements Transport {
   public Optional<Holder> holder(String policy, String key) {
     JsonObject state = inspect(policy, key);
     return Wire.text(state, "held").filter("true"::equals).map(held -> Wire.decodeHolder(state));
+  }
+
+  @Override
+  public Object identity() {
+    return url;
+  }
+
+  @Override
+  public void checkEnclosingRuns(AcquireRequest request) {
+    runs.check(request);
   }
 
   @Override

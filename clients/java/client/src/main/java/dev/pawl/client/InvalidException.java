@@ -37,6 +37,10 @@ public final class InvalidException extends PawlException {
     return new InvalidException("invalid_field", message);
   }
 
+  static InvalidException nested(String message) {
+    return new InvalidException("nested_lock", message);
+  }
+
   static InvalidException key(String message) {
     return new InvalidException("invalid_key", message);
   }

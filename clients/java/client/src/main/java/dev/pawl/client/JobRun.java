@@ -2,14 +2,15 @@ package dev.pawl.client;
 
 import java.time.Duration;
 import java.util.Optional;
+import java.util.function.Consumer;
 
 /**
  * The lease of one run of a job, from {@link PawlClient#startOnce}. Closing it without {@link
  * #markDone} leaves the run to the next caller.
  */
 public final class JobRun extends Lease {
-  JobRun(LeaseState state) {
-    super(state);
+  JobRun(Share share) {
+    super(share);
   }
 
   /**
@@ -22,7 +23,7 @@ public final class JobRun extends Lease {
    * @param time the time from now
    */
   public void expireAfter(Duration time) {
-    state().expireAfter(Durations.unbounded("time", time));
+    share().state().expireAfter(Durations.unbounded("time", time));
   }
 
   /**
@@ -30,18 +31,19 @@ public final class JobRun extends Lease {
    * {@link #expireAfter} is nearly over.
    */
   public void interruptOnEarlyLoss() {
-    interruptOnLossIf(() -> !state().hasExpired());
+    interruptOnLossIf(() -> !share().state().hasExpired());
   }
 
   /**
    * Marks the run as done, and releases the lease. This is retried for up to 10 s, but not beyond
-   * the deadline, and an interrupt does not end it.
+   * the deadline, and an interrupt does not end it. It first waits until the {@linkplain
+   * LockOptions#withReentrant nested} leases of the run are closed, or the lease is lost.
    *
    * @throws LostException if the lease was lost, in which case the run is not marked
    * @throws UnavailableException with the code {@code not_marked}, if the mark is not confirmed
    */
   public void markDone() {
-    finish(state -> state.mark(Optional.empty()));
+    finish(share -> share.closeWithMark(state -> state.mark(Optional.empty())));
   }
 
   /**
@@ -51,7 +53,7 @@ public final class JobRun extends Lease {
    */
   public void markDone(Duration keep) {
     Optional<Duration> override = Optional.of(Durations.bounded("keep", keep));
-    finish(state -> state.mark(override));
+    finish(share -> share.closeWithMark(state -> state.mark(override)));
   }
 
   /**
@@ -64,6 +66,11 @@ public final class JobRun extends Lease {
    */
   public void closeFor(Duration keep) {
     Duration bounded = Durations.bounded("keep", keep);
-    finish(state -> state.closeFor(bounded));
+    Consumer<LeaseState> release = state -> state.closeFor(bounded);
+    if (bounded.isZero()) {
+      finish(share -> share.close(release));
+    } else {
+      finish(share -> share.closeWithMark(release));
+    }
   }
 }

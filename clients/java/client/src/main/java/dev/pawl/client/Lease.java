@@ -19,14 +19,14 @@ import java.util.function.Consumer;
  * ignores the signal can overlap with the next holder, and only the {@linkplain #token fencing
  * token} stops it.</strong>
  *
- * <p>A lease does not belong to a thread. Close it when the work has ended, also after a loss.
+ * <p>Any thread may use a lease. Close it when the work has ended, also after a loss.
  */
 public sealed class Lease implements AutoCloseable permits JobRun {
-  private final LeaseState state;
+  private final Share share;
   private final Queue<Interrupter> interrupters = new ConcurrentLinkedQueue<>();
 
-  Lease(LeaseState state) {
-    this.state = state;
+  Lease(Share share) {
+    this.share = share;
   }
 
   /**
@@ -37,7 +37,7 @@ public sealed class Lease implements AutoCloseable permits JobRun {
    *     the first one
    */
   public long token() {
-    return state.token();
+    return share.token();
   }
 
   /**
@@ -46,17 +46,17 @@ public sealed class Lease implements AutoCloseable permits JobRun {
    * @return an unmodifiable map
    */
   public Map<String, Long> tokens() {
-    return state.grant().tokens();
+    return share.tokens();
   }
 
   /** {@return the number of the permit, from 0, if the acquire had the option {@code permits}} */
   public OptionalInt permit() {
-    return state.grant().permit();
+    return share.permit();
   }
 
   /** {@return whether the lease is neither lost nor closed} Once it is false, it stays false. */
   public boolean isHeld() {
-    return state.isHeld();
+    return share.isHeld();
   }
 
   /**
@@ -66,7 +66,7 @@ public sealed class Lease implements AutoCloseable permits JobRun {
    * @throws LostException if the lease is lost or closed
    */
   public void check() {
-    state.check();
+    share.check();
   }
 
   /**
@@ -75,7 +75,7 @@ public sealed class Lease implements AutoCloseable permits JobRun {
    * @return the remaining time, or zero if the lease is lost or closed
    */
   public Duration remaining() {
-    return state.remaining();
+    return share.remaining();
   }
 
   /**
@@ -101,7 +101,7 @@ public sealed class Lease implements AutoCloseable permits JobRun {
    * @return this lease
    */
   public Lease onLost(Consumer<? super LostException> handler) {
-    state.onLost(requireNonNull(handler, "handler"));
+    share.onLost(requireNonNull(handler, "handler"));
     return this;
   }
 
@@ -114,18 +114,21 @@ public sealed class Lease implements AutoCloseable permits JobRun {
    * @throws InvalidException if the policy does not allow it
    */
   public void setMaxHold(Duration maxHold) {
-    state.setMaxHold(Durations.bounded("maxHold", maxHold));
+    Duration bounded = Durations.bounded("maxHold", maxHold);
+    share.check();
+    share.state().setMaxHold(bounded);
   }
 
   /**
    * Releases the lease. This waits for at most 2 s for the sidecar's response, and an interrupt
-   * does not end it. A repeated call sends nothing, and has the same result.
+   * does not end it. A repeated call sends nothing, and has the same result. Of {@linkplain
+   * LockOptions#withReentrant nested} leases, only the last one frees the key.
    *
    * @throws LostException if the lease was lost, so that the end of the work was not protected
    */
   @Override
   public void close() {
-    finish(LeaseState::release);
+    finish(own -> own.close(LeaseState::release));
   }
 
   @Override
@@ -133,14 +136,14 @@ public sealed class Lease implements AutoCloseable permits JobRun {
     return "Lease" + tokens();
   }
 
-  final LeaseState state() {
-    return state;
+  final Share share() {
+    return share;
   }
 
   final void interruptOnLossIf(BooleanSupplier condition) {
     var interrupter = new Interrupter();
     interrupters.add(interrupter);
-    state.onLostUrgently(
+    share.onLostUrgently(
         () -> {
           if (condition.getAsBoolean()) {
             interrupter.interrupt();
@@ -148,9 +151,9 @@ public sealed class Lease implements AutoCloseable permits JobRun {
         });
   }
 
-  final void finish(Consumer<LeaseState> release) {
+  final void finish(Consumer<Share> close) {
     try {
-      release.accept(state);
+      close.accept(share);
     } finally {
       interrupters.forEach(Interrupter::stop);
     }

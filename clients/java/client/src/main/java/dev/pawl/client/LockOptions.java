@@ -126,6 +126,21 @@ public final class LockOptions {
   }
 
   /**
+   * Lets {@code lock} or {@code tryLock} share a lease of the key that the current thread has
+   * acquired, and that is not closed. Without such a lease, it has no effect.
+   *
+   * <p>The new lease has the token and the loss of the outer one, whose times apply. The key is
+   * free when both are closed. An exclusive lease inside a shared one is an {@link
+   * InvalidException}, and so is this option together with {@code permits}.
+   *
+   * @param reentrant whether to share that lease; by default, the thread waits for it
+   * @return the new options
+   */
+  public LockOptions withReentrant(boolean reentrant) {
+    return with(Option.REENTRANT, reentrant);
+  }
+
+  /**
    * Lets several callers of {@code lock}, {@code tryLock} or {@code lead} hold the key at once.
    * Each gets its own {@link Lease#permit}. This needs a single key, and excludes {@code shared}.
    *

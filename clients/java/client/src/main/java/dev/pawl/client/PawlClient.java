@@ -20,8 +20,8 @@ import java.util.Optional;
  * }
  * }</pre>
  *
- * <p>An interrupt ends every wait for a key. Locks are not re-entrant: a thread that acquires a key
- * twice logs a warning, and waits for itself.
+ * <p>An interrupt ends every wait for a key. A thread that acquires a key twice logs a warning and
+ * waits for itself, unless the second acquire is {@linkplain LockOptions#withReentrant re-entrant}.
  *
  * <p>Besides the errors that it names, each operation can throw:
  *
@@ -89,7 +89,8 @@ public final class PawlClient implements AutoCloseable {
    * Waits for a key.
    *
    * @param key the key to lock
-   * @param options the options of the lease, and {@code wait}, {@code shared} and {@code permits}
+   * @param options the options of the lease, and {@code wait}, {@code shared}, {@code reentrant}
+   *     and {@code permits}
    * @return the lease, which the caller must close
    * @throws HeldException if the key is still busy after the wait
    * @throws InterruptedException if the thread is interrupted before the grant
@@ -102,13 +103,13 @@ public final class PawlClient implements AutoCloseable {
    * Waits for several keys, and acquires all or none. Two such calls cannot deadlock.
    *
    * @param keys the keys to lock
-   * @param options the options of the lease, and {@code wait} and {@code shared}
+   * @param options the options of the lease, and {@code wait}, {@code shared} and {@code reentrant}
    * @return one lease for all keys, which the caller must close
    * @throws HeldException if a key is still busy after the wait
    * @throws InterruptedException if the thread is interrupted before the grant
    */
   public Lease lock(Collection<String> keys, LockOptions options) throws InterruptedException {
-    options.requireOnly("lock", Option.WAIT, Option.SHARED, Option.PERMITS);
+    options.requireOnly("lock", Option.WAIT, Option.SHARED, Option.REENTRANT, Option.PERMITS);
     return acquire(keys, options);
   }
 
@@ -174,7 +175,8 @@ public final class PawlClient implements AutoCloseable {
    * Does the same as {@link #tryLock(String)}, with options.
    *
    * @param key the key to lock
-   * @param options the options of the lease, and {@code shared} and {@code permits}
+   * @param options the options of the lease, and {@code shared}, {@code reentrant} and {@code
+   *     permits}
    * @return the lease, which the caller must close, or nothing if the key is held
    * @throws InterruptedException if the thread is interrupted before the grant
    */
@@ -186,13 +188,13 @@ public final class PawlClient implements AutoCloseable {
    * Does the same as {@link #tryLock(String)} for several keys, and acquires all or none.
    *
    * @param keys the keys to lock
-   * @param options the options of the lease, and {@code shared}
+   * @param options the options of the lease, and {@code shared} and {@code reentrant}
    * @return one lease for all keys, which the caller must close, or nothing if a key is held
    * @throws InterruptedException if the thread is interrupted before the grant
    */
   public Optional<Lease> tryLock(Collection<String> keys, LockOptions options)
       throws InterruptedException {
-    options.requireOnly("tryLock", Option.SHARED, Option.PERMITS);
+    options.requireOnly("tryLock", Option.SHARED, Option.REENTRANT, Option.PERMITS);
     try {
       return Optional.of(acquire(keys, options.withSkipIfHeld(true)));
     } catch (HeldException held) {

@@ -46,6 +46,7 @@ final class Term {
     Runnable task =
         () -> {
           try {
+            OwnLeases.add(lease.share());
             work.run(lease.interruptOnLoss());
             result.complete(null);
           } catch (Throwable failure) {

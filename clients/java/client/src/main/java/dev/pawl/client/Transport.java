@@ -9,5 +9,11 @@ interface Transport {
 
   Optional<Holder> holder(String policy, String key);
 
+  /** Returns a value that is equal for the transports of one sidecar. */
+  Object identity();
+
+  /** Fails if a {@code pawl run} that has started this process holds a key of the request. */
+  default void checkEnclosingRuns(AcquireRequest request) {}
+
   default void closeIdleConnections() {}
 }

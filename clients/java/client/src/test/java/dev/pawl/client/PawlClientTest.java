@@ -95,6 +95,33 @@ class PawlClientTest {
   }
 
   @Test
+  void aLossStillInterruptsTheOuterWorkAfterAnInnerLeaseHasEnded() {
+    ValueWork<Object, InterruptedException> work =
+        outer -> {
+          long token = pawl.withLock("k", DEFAULTS.withReentrant(true), Lease::token);
+          assertThat(token).isEqualTo(outer.token());
+          sidecar.lose("k");
+          Thread.sleep(Duration.ofSeconds(30));
+          return null;
+        };
+
+    assertThatThrownBy(() -> pawl.withLock("k", work))
+        .isInstanceOf(LostException.class)
+        .hasCauseInstanceOf(InterruptedException.class);
+    assertThat(Thread.interrupted()).isFalse();
+  }
+
+  @Test
+  void aRunThatWasClosedUnderAnInnerLeaseIsNotMarked() throws Exception {
+    JobRun run = pawl.startOnce("k", DEFAULTS.withOccurrence("today")).orElseThrow();
+    try (Lease inner = pawl.lock("k", DEFAULTS.withReentrant(true))) {
+      run.close();
+      assertThatThrownBy(run::markDone).hasMessageContaining("not marked");
+      inner.check();
+    }
+  }
+
+  @Test
   void aLoneSurrogateIsRefusedRatherThanReplaced() {
     assertThatThrownBy(() -> pawl.lock("a\uD800")).isInstanceOf(InvalidException.class);
     assertThatThrownBy(() -> DEFAULTS.withOccurrence("a\uD800"))
@@ -128,7 +155,8 @@ class PawlClientTest {
             .withMargin(Duration.ofSeconds(29));
     var transport = new MemoryTransport();
     var request = new AcquireRequest("-", List.of("k"), options, false);
-    LeaseState lease = new Acquirer(transport, Duration.ZERO).acquire(request).orElseThrow();
+    LeaseState lease =
+        new Acquirer(transport, Duration.ZERO).acquire(request).orElseThrow().state();
 
     // The double holds its lock while it delivers an event.
     var isStalled = new CountDownLatch(1);

@@ -15,8 +15,11 @@ import java.io.InputStreamReader;
 import java.io.PrintStream;
 import java.nio.channels.SocketChannel;
 import java.util.Map;
+import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ConcurrentHashMap;
+import java.util.concurrent.LinkedBlockingQueue;
+import java.util.function.BooleanSupplier;
 import java.util.logging.ConsoleHandler;
 import java.util.logging.Formatter;
 import java.util.logging.Level;
@@ -34,11 +37,15 @@ public final class Probe {
     volatile Thread thread;
     volatile Lease lease;
 
+    /** The commands that wait for the call's thread, because they run inside its lease. */
+    final BlockingQueue<Runnable> inner;
+
     /** Completes with the text of the work's error, or with null. */
     volatile CompletableFuture<String> finish;
 
-    Call(JsonObject command) {
+    Call(JsonObject command, BlockingQueue<Runnable> inner) {
       this.command = command;
+      this.inner = inner;
     }
 
     String key() {
@@ -67,15 +74,45 @@ public final class Probe {
     var input = new BufferedReader(new InputStreamReader(System.in, UTF_8));
 
     for (String line = input.readLine(); line != null; line = input.readLine()) {
-      probe.start(new Call(JsonParser.parseString(line).getAsJsonObject()));
+      probe.start(JsonParser.parseString(line).getAsJsonObject());
     }
   }
 
-  private void start(Call call) {
-    calls.put(call.command.get("id").getAsLong(), call);
-    call.thread = new Thread(() -> reply(call), THREAD_NAME);
+  private void start(JsonObject command) {
+    Call outer = command.has("inside") ? calls.get(command.get("inside").getAsLong()) : null;
+    var call = new Call(command, outer == null ? new LinkedBlockingQueue<>() : outer.inner);
+    calls.put(command.get("id").getAsLong(), call);
+
+    if (outer != null) {
+      call.thread = outer.thread;
+      outer.inner.add(() -> reply(call));
+      return;
+    }
+
+    Runnable task =
+        () -> {
+          reply(call);
+          serveInner(call, () -> !command.has("encloses"));
+        };
+    call.thread = new Thread(task, THREAD_NAME);
     call.thread.setDaemon(true);
     call.thread.start();
+  }
+
+  /** Runs the commands inside a call. It keeps an interrupt, but does not end for it. */
+  private static void serveInner(Call call, BooleanSupplier isDone) {
+    boolean isInterrupted = false;
+    while (!isDone.getAsBoolean()) {
+      try {
+        call.inner.take().run();
+      } catch (InterruptedException e) {
+        isInterrupted = true;
+      }
+    }
+
+    if (isInterrupted) {
+      Thread.currentThread().interrupt();
+    }
   }
 
   private void reply(Call call) {
@@ -113,9 +150,12 @@ public final class Probe {
                   .holder(call.key(), Protocol.options(command))
                   .map(Protocol::holder)
                   .orElse(result);
-      case "finish" ->
-          target.finish.complete(
-              Protocol.field(command, "error").map(JsonElement::getAsString).orElse(null));
+      case "finish" -> {
+        target.finish.complete(
+            Protocol.field(command, "error").map(JsonElement::getAsString).orElse(null));
+        // This wakes the work.
+        target.inner.add(() -> {});
+      }
       case "cancel" -> target.thread.interrupt();
       case "release" -> target.lease.close();
       case "check" -> {
@@ -145,6 +185,7 @@ public final class Probe {
     send(call, started);
 
     // This ignores the interrupt of a loss, like work that is slow to stop.
+    serveInner(call, call.finish::isDone);
     String error = call.finish.join();
     if (error != null) {
       throw new Protocol.WorkException(error);

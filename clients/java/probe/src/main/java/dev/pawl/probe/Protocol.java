@@ -69,6 +69,7 @@ final class Protocol {
             case "marginMs" -> options.withMargin(duration(value));
             case "waitMs" -> options.withWait(duration(value));
             case "shared" -> options.withShared(value.getAsBoolean());
+            case "reentrant" -> options.withReentrant(value.getAsBoolean());
             case "permits" -> options.withPermits(value.getAsInt());
             case "occurrence" -> options.withOccurrence(value.getAsString());
             case "keepMs" -> options.withKeep(duration(value));

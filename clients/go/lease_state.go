@@ -1,0 +1,202 @@
+package pawl
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"time"
+)
+
+const (
+	// releaseTimeout is how long a release waits for its response.
+	releaseTimeout = 2 * time.Second
+	// giveUpTimeout is the same for a lease that is given up. Its deadline does not apply, because
+	// it may have passed.
+	giveUpTimeout = 500 * time.Millisecond
+	// markTimeout is how long the mark of a run is retried, at intervals of markRetryDelay.
+	markTimeout    = 10 * time.Second
+	markRetryDelay = 100 * time.Millisecond
+)
+
+// A leaseState is a lease as the sidecar knows it: its deadline, its loss and its release. Nested
+// leases have one in common.
+type leaseState struct {
+	keys   []string
+	margin time.Duration
+	stream stream
+	// root is the outermost lease.
+	root *Lease
+
+	// mu guards the fields below. It is never held during a call of the stream.
+	mu       sync.Mutex
+	deadline deadline
+	timer    *time.Timer
+	// streamEnd is the stream's final event, even if that came after a loss or a release.
+	streamEnd  *leaseEnd
+	loss       error
+	isReleased bool
+}
+
+// watch starts to follow the stream and the deadline.
+func (s *leaseState) watch() {
+	s.stream.follow(s)
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.isHeld() {
+		s.timer = time.AfterFunc(s.untilSignal(time.Now()), s.onTimer)
+	}
+}
+
+// release frees the keys. It must be called once, when all work has ended.
+func (s *leaseState) release(done bool) error {
+	defer s.stream.close()
+
+	s.mu.Lock()
+	s.isReleased = true
+	s.stopTimer()
+	// The work may have returned early because of the loss, so a lost run is never marked.
+	done = done && s.loss == nil
+	s.mu.Unlock()
+
+	// A lost lease is released too, which tells the sidecar that the work has stopped.
+	send := s.sendRelease
+	if done {
+		send = s.sendMark
+	}
+	err := send()
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if refusal := asKind(err, ErrLost); refusal != nil && s.loss == nil {
+		s.loss = lost(s.keys, leaseEnd{refusal.Reason, refusal.Detail})
+	}
+
+	// Without a mark, other errors do not matter, because closing the stream releases too.
+	if s.loss == nil && done && err != nil {
+		return unavailable("not_marked",
+			"the work succeeded but was not marked as done, and may run again: %v", err)
+	}
+	return s.loss
+}
+
+func (s *leaseState) sendRelease() error {
+	s.mu.Lock()
+	loss := asKind(s.loss, ErrLost)
+	s.mu.Unlock()
+
+	kind, timeout := releasePlain, min(releaseTimeout, s.untilDeadline())
+	if loss != nil && loss.Reason == endDeadline.reason {
+		kind, timeout = releaseGiveUp, giveUpTimeout
+	}
+
+	ctx, cancel := context.WithTimeout(context.Background(), timeout)
+	defer cancel()
+	return s.stream.release(ctx, kind)
+}
+
+// sendMark marks the run. Repeating the request is safe, even if an earlier one took effect.
+func (s *leaseState) sendMark() error {
+	ctx, cancel := context.WithTimeout(context.Background(), min(markTimeout, s.untilDeadline()))
+	defer cancel()
+
+	for {
+		err := s.stream.release(ctx, releaseMark)
+		if !errors.Is(err, ErrUnavailable) {
+			return err
+		}
+
+		s.mu.Lock()
+		end := s.streamEnd
+		s.mu.Unlock()
+		if end != nil && end.reason != endReleased.reason {
+			return &Error{Kind: ErrLost, Reason: end.reason, Detail: end.detail}
+		}
+
+		if sleep(ctx, markRetryDelay) != nil {
+			return err
+		}
+	}
+}
+
+// poll reports a loss if no more than the margin is left.
+func (s *leaseState) poll() {
+	// Read the clock first. A pause then cannot hide a renewal that arrived in time.
+	now := time.Now()
+	isDue := func() bool { return s.isHeld() && s.untilSignal(now) <= 0 }
+
+	s.mu.Lock()
+	wasDue := isDue()
+	s.mu.Unlock()
+	if !wasDue {
+		return
+	}
+
+	// After a pause, the timer fires before the renewals have been read.
+	s.stream.catchUp()
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if isDue() {
+		s.lose(endDeadline)
+	}
+}
+
+func (s *leaseState) onTimer() {
+	s.poll()
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.resetTimer()
+}
+
+func (s *leaseState) extended(d deadline) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.deadline = d
+	s.resetTimer()
+}
+
+func (s *leaseState) ended(end leaseEnd) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.streamEnd == nil {
+		s.streamEnd = &end
+	}
+	if s.isHeld() {
+		s.lose(end)
+	}
+}
+
+func (s *leaseState) untilDeadline() time.Duration {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.deadline.remaining(time.Now())
+}
+
+// The remaining methods need s.mu.
+
+func (s *leaseState) isHeld() bool { return s.loss == nil && !s.isReleased }
+
+func (s *leaseState) untilSignal(now time.Time) time.Duration {
+	return max(0, s.deadline.remaining(now)) - s.margin
+}
+
+func (s *leaseState) resetTimer() {
+	if s.timer != nil && s.isHeld() {
+		s.timer.Reset(s.untilSignal(time.Now()))
+	}
+}
+
+func (s *leaseState) stopTimer() {
+	if s.timer != nil {
+		s.timer.Stop()
+	}
+}
+
+// lose tells the work to stop. The stream stays open.
+func (s *leaseState) lose(end leaseEnd) {
+	s.loss = lost(s.keys, end)
+	s.stopTimer()
+	s.root.signalLoss(s.loss)
+}
