@@ -15,7 +15,9 @@ BEGIN
   FOR v_role IN
     WITH schemas AS (
       SELECT n.oid FROM pg_namespace n
-      WHERE n.nspname !~ '^pg_' AND n.nspname <> 'information_schema' AND n.oid <> '"pawl"'::regnamespace
+      WHERE n.nspname !~ '^pg_' AND n.nspname <> 'information_schema'
+        -- This also leaves out Pawl's other schemas, whose owners are other teams.
+        AND NOT EXISTS (SELECT FROM pg_proc p WHERE p.pronamespace = n.oid AND p.proname = 'acquire_any')
     ), tables AS (
       -- The tables of an extension say nothing about who may read the application's data.
       SELECT c.oid, coalesce(c.relacl, acldefault('r', c.relowner)) AS acl FROM pg_class c

@@ -61,6 +61,18 @@ async fn whoever_may_read_every_other_table_can_still_dump() {
     assert!(write.unwrap_err().contains("permission denied"));
 }
 
+/// Teams that share a database are kept apart by their schemas.
+#[tokio::test]
+async fn the_owner_of_another_schema_of_locks_gets_no_rights() {
+    let server = start_server("GRANT CREATE ON DATABASE postgres TO app");
+    let other_schema = schema_sql(&SchemaName::default()).replace("\"pawl\"", "\"team\"");
+    server.sql(&format!("SET ROLE app; {other_schema}"));
+
+    connect_sidecar(&server).await;
+
+    assert_eq!(server.sql(GRANTEES), ["db_owner"]);
+}
+
 #[tokio::test]
 async fn rights_through_public_do_not_count() {
     let server =
