@@ -13,8 +13,8 @@
 //!   round trip.
 //! * **A ttl is noted in the record before it is used**, so a replica that has a hold also has its
 //!   ttl. A sidecar whose holds the record has missed extends the pause.
-//! * **Renewals go on.** A hold that the server still has was never free for anybody else. For the
-//!   same reason, it may serve further leases.
+//! * **Renewals go on.** A hold that the server still has was never free for anybody else, unless a
+//!   former primary goes on granting. For the same reason, it may serve further leases.
 //! * **In a Cluster**, each primary has a record: the one with the lowest number whose hash slot it
 //!   serves.
 //!

@@ -66,11 +66,14 @@ impl RecoveryMemory {
         now: Instant,
     ) -> Arc<Epoch> {
         let mut epochs = self.epochs.lock();
-        let known = epochs.remove(&number).filter(|epoch| epoch.id == id);
-        let epoch = known.unwrap_or_else(|| {
-            let state = Mutex::default();
-            Arc::new(Epoch { id, state })
-        });
+        let epoch = match epochs.remove(&number) {
+            Some(known) if known.id == id => known,
+            // The server may lose its record again before the holds of the last epoch have ended.
+            last => {
+                let state = Mutex::new(last.map_or_default(|last| last.state()));
+                Arc::new(Epoch { id, state })
+            }
+        };
 
         let mut state = epoch.state.lock();
         state.longest_ttl = longest_ttl;

@@ -39,18 +39,25 @@ local additions, epoch, pause_end, stored_run_id, stored_promotion, ttl, older_t
     '^pawl1%f[; ](%S*) (%d+) (%d+) (%w+) (%w+) (%d+) (%d+) (%d+)$')
 if not epoch then error(redis.error_reply('PAWLFORMAT the key has an unknown format')) end
 
+-- Holds that a restart has lost are older than the process, whose uptime is rounded by up to a
+-- second.
+local started_at = now - max(uptime - 1, 0) * 1000
+
 -- The record is missing, or another server wrote it.
 if run_id ~= stored_run_id or (was_promoted and promotion ~= stored_promotion) then
   ttl = max(ttl, older_ttl, policy_ttl)
 
-  -- Holds that a restart has lost are older than the process, whose uptime is rounded by up to a
-  -- second. The time of a promotion is unknown. An old server without a record is in its first use.
-  local lost_until = now - max(uptime - 1, 0) * 1000 + ttl
-  if was_promoted and (stored or lost_until > now) then lost_until = now + ttl end
+  -- An old server without a record is in its first use, unless it was a replica that has missed the
+  -- record. The time of a promotion is unknown.
+  local lost_until = started_at + ttl
+  if was_promoted and known_server ~= server then lost_until = now + ttl end
 
   -- A resharding brings another node's record to a node that has lost nothing.
   local has_moved = stored and known_server and (known_server == server or lost_until <= now)
   if not has_moved then epoch, pause_end = now_text, max(pause_end, lost_until) end
+elseif policy_ttl + 0 > max(ttl, older_ttl) then
+  -- A sidecar with a shorter ttl was the first to find the restart.
+  pause_end = max(pause_end, started_at + policy_ttl)
 end
 
 -- The caller has seen an earlier epoch, so it may know of a flush, or of holds the record missed.

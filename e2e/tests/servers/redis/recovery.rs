@@ -157,6 +157,50 @@ async fn only_a_new_server_pauses_its_first_use() {
     assert!(pause <= POLICY_TTL, "{pause:?}");
 }
 
+/// Policies with the same prefix, or the versions of one, may differ in their ttl.
+#[tokio::test]
+async fn a_new_server_pauses_for_the_longest_ttl_of_any_policy() {
+    let server = RedisServer::start_new();
+    open_backend_at(server.url()).backend.check().await.unwrap();
+
+    let sidecar = open_backend(RedisConfig {
+        ttl: ttl(LONG_TTL),
+        ..RedisConfig::new(server.url())
+    });
+
+    assert!(expect_pause(&sidecar).await > POLICY_TTL);
+}
+
+/// Its lag has begun before the first lock.
+#[tokio::test]
+async fn a_replica_that_has_missed_the_record_pauses_a_new_sidecar() {
+    let primary = start_server(&[]);
+    let link = TcpProxy::start(primary.port()).await;
+    let replica = start_replica(&primary, link.port()).await;
+    link.set_fault(ProxyFault::StallExisting);
+    open_backend_at(primary.url())
+        .expect_granted(&short_attempt())
+        .await;
+
+    primary.kill();
+    replica.run::<()>(&["REPLICAOF", "NO", "ONE"]);
+
+    expect_pause(&open_backend_at(replica.url())).await;
+}
+
+#[tokio::test]
+async fn a_sidecar_remembers_its_lost_lease_across_a_second_restart() {
+    let server = start_server(&[]);
+    let mut holder = open_backend_at(server.url());
+    holder.expect_granted(&attempt()).await;
+    holder.start_background_task();
+
+    for _ in 0..2 {
+        crash(&server);
+        wait_for_long_pause(&server).await;
+    }
+}
+
 /// None of these can lose a hold.
 #[tokio::test]
 async fn a_reconnect_or_a_new_replica_causes_no_pause() {
