@@ -227,8 +227,16 @@ fn behind_independent_servers_existing_holds_serve_no_new_lease() {
             assert_eq!(error.to_string(), "two servers");
         }
 
+        // A check that fails proves nothing.
+        let set_check = |response| harness.script.set(BackendOperation::Check, response);
+        set_check(ScriptedResponse::Hang);
+        harness.advance_secs(45).await;
+        let request = harness.begin_acquire("held", wait_secs(60));
+        assert!(matches!(request, Err(EngineError::Backend { .. })));
+
+        set_check(ScriptedResponse::Forward);
         harness.script.findings.lock().unwrap().clear();
-        harness.advance_secs(31).await;
+        harness.advance_secs(45).await;
         harness.grant("retained");
         harness.release(&held.lease_id).await.unwrap();
     });
