@@ -62,6 +62,4 @@ LABEL org.opencontainers.image.title=pawl-sidecar \
 COPY --from=files /sidecar /
 # 4600 is the lock API, and 4601 has metrics, health checks and the status.
 EXPOSE 4600 4601
-# A published port does not lead to the container's loopback.
-ENV PAWL_ADMIN=0.0.0.0:4601
 ENTRYPOINT ["/pawl-sidecar"]

@@ -181,7 +181,7 @@ pub struct Args {
     leader: Option<LeaderKey>,
 
     /// Address of /livez, /readyz, /metrics and /status. Default: 127.0.0.1:4601, or 0.0.0.0:4601 in
-    /// a Kubernetes pod and in Pawl's image
+    /// a Kubernetes pod
     #[arg(
         long,
         env = "PAWL_ADMIN",
