@@ -21,7 +21,7 @@ use super::{
 use crate::redis::connection::BACKGROUND_TIMEOUT;
 
 /// The maximum number of rounds in which the nodes try to agree on a token. An exclusive hold needs
-/// only one, but shared holds that arrive together may compete for the same token.
+/// at most two, but shared holds that arrive together may compete for the same token.
 const MAX_AGREEMENT_ROUNDS: u32 = 8;
 
 /// One node's response to an attempt.
