@@ -17,9 +17,8 @@ use pawl_lock::{
     backend::{AcquireRequest, BackendEvent, RemoteWaiter, RenewRequest},
     lease::LockMode,
     record::{
-        CapacityError, Claim, HeartbeatQuery, LockRecord, MAX_CLAIMS, RecordCodec as _,
-        RecordObservations, RecordParseError, RecordUpdate, RecordVersion, UpdateContext,
-        WallClockBounds,
+        CapacityError, Claim, HeartbeatQuery, LockRecord, RecordCodec as _, RecordObservations,
+        RecordParseError, RecordUpdate, RecordVersion, UpdateContext, WallClockBounds,
         heartbeat::{HeartbeatId, HeartbeatRecord, HeartbeatTable},
     },
 };
@@ -152,12 +151,10 @@ impl LocalState {
             written_claims,
             ..
         } = update;
-        if record.claims.len() > MAX_CLAIMS {
-            return Err(CapacityError::TooManyClaims);
-        }
-
         key.as_str().clone_into(&mut record.key);
         record.written_ms = context.wall_ms;
+        record.check_capacity()?;
+
         if !written_claims.is_empty() {
             observations.get_or_create(key, claims).record_writes(
                 &written_claims,

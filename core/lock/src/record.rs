@@ -55,9 +55,13 @@ pub const FORMAT_VERSION: u32 = 1;
 /// The maximum number of claims in a record. A full record takes about 100 kB.
 pub const MAX_CLAIMS: usize = 500;
 
-/// The maximum size of a stored value. This is enough for [`MAX_CLAIMS`] claims with the longest
-/// owner names and a full mark, and still fits into the annotations of a Kubernetes Lease.
+/// The maximum size of a stored value, which still fits into the annotations of a Kubernetes Lease.
+/// It is enough for [`MAX_CLAIMS`] claims and a full mark, unless most of the owners' names consist
+/// of characters that JSON escapes.
 pub const MAX_RECORD_BYTES: usize = 260_000;
+
+/// A record with at most this many claims is never larger than [`MAX_RECORD_BYTES`].
+const CLAIMS_THAT_ALWAYS_FIT: usize = 400;
 
 /// The number of random low bits in a [`LockRecord::revision`].
 const REVISION_RANDOM_BITS: u32 = 20;
@@ -244,6 +248,11 @@ pub enum CapacityError {
          later, or use more keys"
     )]
     TooManyClaims,
+    /// The record would exceed [`MAX_RECORD_BYTES`], so that nobody could read it.
+    #[error(
+        "its record would exceed {MAX_RECORD_BYTES} bytes: use shorter owner names, or more keys"
+    )]
+    TooLarge,
     /// The key has reached the largest possible token.
     #[error("its fencing tokens are exhausted")]
     TokensExhausted,
@@ -283,6 +292,21 @@ impl LockRecord {
     /// Returns the claims that are queue entries, oldest first, whether or not they have expired.
     fn queue(&self) -> impl Iterator<Item = &Claim> + Clone {
         self.claims.iter().filter(|claim| !claim.is_held())
+    }
+
+    /// Checks that the record may be written.
+    ///
+    /// # Errors
+    /// Fails if it has too many claims, or is too large.
+    pub fn check_capacity(&self) -> Result<(), CapacityError> {
+        let claims = self.claims.len();
+        if claims > MAX_CLAIMS {
+            Err(CapacityError::TooManyClaims)
+        } else if claims > CLAIMS_THAT_ALWAYS_FIT && self.encode().len() > MAX_RECORD_BYTES {
+            Err(CapacityError::TooLarge)
+        } else {
+            Ok(())
+        }
     }
 
     /// Returns the floor that must be stored before this record is deleted, so that the key's

@@ -114,34 +114,50 @@ mod tests {
     use crate::{
         Key,
         mark::MAX_OCCURRENCES,
-        record::{MAX_CLAIMS, RecordCodec as _},
+        record::{CLAIMS_THAT_ALWAYS_FIT, CapacityError, MAX_CLAIMS, RecordCodec as _},
     };
 
-    /// A record that is too large cannot be read, so its key could never be locked again.
-    #[test]
-    fn a_full_mark_fits_beside_the_most_claims() {
-        // Quotes are escaped, so they take twice their length.
-        let longest = |len| "\"".repeat(len);
+    /// Returns a record with a full mark and `claims` claims, whose names repeat `filler`.
+    fn largest_record(claims: usize, filler: &str) -> LockRecord {
+        let longest = |len| filler.repeat(len);
         let wall_ms = 9_999_999_999_999_u64;
         let day_ms = 86_400_000;
         let claim = json!({
-            "id": "f".repeat(32), "owner": longest(Owner::MAX_LEN), "token": wall_ms,
-            "block": 31, "shared": true, "sinceMs": wall_ms, "ttlMs": day_ms, "keepMs": day_ms,
-            "busyKeepMs": day_ms, "revision": u64::MAX, "mayIdle": true, "heartbeat": u64::MAX,
+            "id": "f".repeat(32), "owner": longest(Owner::MAX_LEN), "token": wall_ms, "block": 31,
+            "shared": true, "sinceMs": wall_ms, "extendedMs": wall_ms, "ttlMs": day_ms,
+            "keepMs": day_ms, "busyKeepMs": day_ms, "lockDelayMs": day_ms, "revision": u64::MAX,
+            "mayIdle": true, "vacancy": "lockDelay", "heartbeat": u64::MAX,
         });
         let record = json!({
             "format": 1, "key": longest(Key::MAX_LEN), "revision": u64::MAX, "writtenMs": wall_ms,
-            "token": wall_ms, "lastBlock": [wall_ms, 31], "claims": vec![claim; MAX_CLAIMS],
+            "token": wall_ms, "lastBlock": [wall_ms, 31], "claims": vec![claim; claims],
             "mark": {
                 "occurrence": longest(Occurrence::MAX_LEN), "owner": longest(Owner::MAX_LEN),
                 "token": FencingToken::MAX.get(), "sinceMs": wall_ms,
                 "done": vec![("f".repeat(32), wall_ms); MAX_OCCURRENCES],
             },
         });
+        serde_json::from_value(record).unwrap()
+    }
 
-        let record = LockRecord::parse(record.to_string().as_bytes()).unwrap();
+    /// Quotes are escaped, so they take twice their length.
+    #[test]
+    fn a_full_mark_fits_beside_the_most_claims() {
+        for (claims, filler) in [(MAX_CLAIMS, "a"), (CLAIMS_THAT_ALWAYS_FIT, "\"")] {
+            let record = largest_record(claims, filler);
 
-        assert!(record.has_mark(0));
-        assert_eq!(LockRecord::parse(&record.encode()).unwrap(), record);
+            assert!(record.has_mark(0));
+            assert_eq!(record.check_capacity(), Ok(()));
+            assert_eq!(LockRecord::parse(&record.encode()).unwrap(), record);
+        }
+    }
+
+    /// Its key could never be locked again.
+    #[test]
+    fn a_record_that_nobody_could_read_is_not_written() {
+        let record = largest_record(MAX_CLAIMS, "\"");
+
+        assert!(LockRecord::parse(&record.encode()).is_err());
+        assert_eq!(record.check_capacity(), Err(CapacityError::TooLarge));
     }
 }
