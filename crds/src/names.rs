@@ -31,6 +31,10 @@ pub mod labels {
     pub const MANAGED_BY: &str = "app.kubernetes.io/managed-by";
 }
 
+/// Annotation in the policy files that the operator delivers. Versions of a policy with the same
+/// value store their keys in the same location, even if they have no address in common.
+pub const LOCATION_ID_ANNOTATION: &str = "pawl.dev/location-id";
+
 /// Annotations on pods.
 pub mod annotations {
     /// Set by the user: a comma-separated list of up to [`super::MAX_POLICIES_PER_POD`] policies

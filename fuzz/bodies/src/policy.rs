@@ -56,7 +56,7 @@ fn check_observed_policy(raw: Value) {
         return;
     }
 
-    let map = render::config_map(&observed);
+    let map = render::config_map(&observed, None);
     assert_eq!(render::generation(&map), Some(observed.generation()));
     assert!(render::is_up_to_date(&map, &map));
 

@@ -130,11 +130,8 @@ fn plan(
             ),
             None => {
                 let record = LocationRecord::for_policy(policy, parsed, earlier.as_ref());
-                (
-                    DeliveryOutcome::Rendered,
-                    Some(record),
-                    render::config_map(policy),
-                )
+                let mounted = render::config_map(policy, record.location_id.as_deref());
+                (DeliveryOutcome::Rendered, Some(record), mounted)
             }
         };
 

@@ -35,6 +35,11 @@ pub struct LocationRecord {
     pub location: StorageLocation,
     /// The maximum ttl that a lease at this location can have.
     pub max_ttl: ApiDuration,
+    /// Identifies the location until the next move. Addresses cannot do that for a sidecar that
+    /// skips a version, because a series of edits can replace them all. It is `None` if an older
+    /// operator has delivered the policy.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub location_id: Option<String>,
     #[serde(flatten)]
     additions: Additions,
 }
@@ -53,6 +58,17 @@ pub fn policy_name(map: &ConfigMap) -> Option<&str> {
     (map.metadata.name.as_deref() == Some(config_map_name(policy).as_str())).then_some(policy)
 }
 
+/// Returns the location id of a policy that has no earlier version. It is the same for all
+/// generations, so that lost ConfigMaps are usually restored with the file that sidecars have.
+pub fn first_location_id(policy: &ObservedPolicy) -> &str {
+    policy.metadata.uid.as_deref().unwrap_or_default()
+}
+
+/// Returns a location id that no earlier version of a policy has had.
+pub fn new_location_id(policy: &ObservedPolicy) -> String {
+    format!("{}.{}", first_location_id(policy), policy.generation())
+}
+
 impl LocationRecord {
     /// Creates a record in the current format.
     pub fn new(uid: &str, location: StorageLocation, max_ttl: ApiDuration) -> Self {
@@ -61,34 +77,41 @@ impl LocationRecord {
             uid: uid.to_owned(),
             location,
             max_ttl,
+            location_id: None,
             additions: Additions::new(),
         }
     }
 
     /// Builds the location record for a policy that is being delivered.
     ///
-    /// `previous` describes the version before it. If that has the same location and a longer
-    /// maximum ttl, that ttl is kept, because existing leases may still use it.
+    /// `previous` describes the version before it. If that has the same location, its id is kept.
+    /// So is a longer maximum ttl, because existing leases may still use it.
     pub fn for_policy(
         observed: &ObservedPolicy,
         policy: &LockPolicy,
         previous: Option<&Self>,
     ) -> Self {
         let uid = observed.metadata.uid.as_deref().unwrap_or_default();
-        let record = Self::new(
+        let mut record = Self::new(
             uid,
             policy.spec.storage_location(),
             policy.spec.lease.max_ttl,
         );
-        let previous = previous.filter(|it| !it.location.is_moved_by(&record.location));
-        record.inherit_from(previous)
+        let unmoved = previous.filter(|it| !it.location.is_moved_by(&record.location));
+
+        let kept_id = unmoved.and_then(|it| it.location_id.clone());
+        record.location_id = Some(kept_id.unwrap_or_else(|| match previous {
+            Some(_) => new_location_id(observed),
+            None => first_location_id(observed).to_owned(),
+        }));
+        record.inherit_from(unmoved)
     }
 
     /// Describes the last version that sidecars have received, given the stored record and the
     /// ConfigMap that they mount.
     ///
-    /// While that ConfigMap has a policy, it decides the location. The record is written first, so
-    /// it can be ahead, and an operator that kept none for `Efficiency` may have left it out.
+    /// While that ConfigMap has a policy, it decides the location and its id. The record is written
+    /// first, so it can be ahead, and an older operator may have left it out or kept a stale id.
     pub fn last_delivered(stored: Option<Self>, mounted: Option<&ConfigMap>) -> Option<Self> {
         match mounted.and_then(Self::from_rendered) {
             Some(mounted) => Some(mounted.inherit_from(stored.as_ref())),
@@ -101,7 +124,10 @@ impl LocationRecord {
         // A deletion that orphans the ConfigMap removes its owner.
         let uid = render::owner_uid(map).unwrap_or_default();
         let spec = policy.spec;
-        Some(Self::new(uid, spec.storage_location(), spec.lease.max_ttl))
+        Some(Self {
+            location_id: render::location_id(map),
+            ..Self::new(uid, spec.storage_location(), spec.lease.max_ttl)
+        })
     }
 
     fn inherit_from(mut self, previous: Option<&Self>) -> Self {

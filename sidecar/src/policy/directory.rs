@@ -10,9 +10,8 @@ use std::{
 };
 
 use pawl_crds::{
-    LockPolicy, MAX_DOCUMENT_BYTES, PolicyParseError, StorageLocation,
-    conditions::reasons,
-    names::{FIELD_MANAGER, RESTARTED_FILE, labels},
+    LockPolicy, MAX_DOCUMENT_BYTES, PolicyParseError, StorageLocation, conditions::reasons,
+    names::RESTARTED_FILE,
 };
 use pawl_kit::clock::WallTime;
 use pawl_kit::text;
@@ -20,7 +19,7 @@ use pawl_lock::PolicyName;
 use sha2::{Digest, Sha256};
 use walkdir::WalkDir;
 
-use super::settings::{SettingsError, settings};
+use super::settings::{SettingsError, is_from_operator, settings};
 use crate::engine::{PolicyOrigin, PolicySettings};
 
 /// The maximum number of files to read. It is far more than any pod needs.
@@ -197,8 +196,6 @@ impl PolicyFile {
 impl LoadedPolicy {
     /// Converts a policy from the file with this name and hash.
     pub(crate) fn new(policy: &LockPolicy, file: &str, hash: &str) -> Result<Self, LoadError> {
-        let labels = policy.metadata.labels.as_ref();
-        let manager = labels.and_then(|it| it.get(labels::MANAGED_BY));
         let origin = PolicyOrigin {
             file: file.to_owned(),
             generation: policy.metadata.generation,
@@ -208,7 +205,7 @@ impl LoadedPolicy {
         Ok(Self {
             settings: settings(policy, origin)?,
             location: policy.spec.storage_location(),
-            is_from_operator: manager.is_some_and(|it| it == FIELD_MANAGER),
+            is_from_operator: is_from_operator(policy),
         })
     }
 }

@@ -95,6 +95,7 @@ pub fn settings(
         requires_token: sidecar.auth == AuthMode::Token,
         backend: BackendConfig {
             spec: with_resolved_endpoint(backend.clone())?,
+            location_id: location_id(policy),
             requires_safe_class: *purpose == pawl_crds::Purpose::Correctness
                 && backend.bucket.is_some(),
             policy: name.clone(),
@@ -107,6 +108,19 @@ pub fn settings(
         name,
         namespace,
     })
+}
+
+/// Returns whether the operator has delivered a policy.
+pub(super) fn is_from_operator(policy: &LockPolicy) -> bool {
+    let labels = policy.metadata.labels.as_ref();
+    let manager = labels.and_then(|it| it.get(names::labels::MANAGED_BY));
+    manager.is_some_and(|it| it == names::FIELD_MANAGER)
+}
+
+fn location_id(policy: &LockPolicy) -> Option<String> {
+    let annotations = policy.metadata.annotations.as_ref()?;
+    let id = annotations.get(names::LOCATION_ID_ANNOTATION)?;
+    is_from_operator(policy).then(|| id.clone())
 }
 
 /// Fills in the endpoint of a bucket from the environment, so that requests, the probe of the

@@ -283,7 +283,7 @@ async fn a_policy_that_is_recreated_on_another_server_is_held_back() {
         let old = serde_json::from_value(postgres_policy("a")).unwrap();
         harness
             .api
-            .put(CONFIG_MAP_PATH, json!(render::config_map(&old)));
+            .put(CONFIG_MAP_PATH, json!(render::config_map(&old, None)));
         harness.api.put(POLICY_PATH, postgres_policy("b"));
 
         let scenario = async {

@@ -73,8 +73,9 @@ fn the_mounted_policy_decides_the_location_unless_it_is_withdrawn() {
     let stored = record_for("u-1", &etcd_spec("90s"), None);
     let last = |map| LocationRecord::last_delivered(Some(stored.clone()), Some(&map)).unwrap();
 
-    let mounted = last(render::config_map(&policy));
+    let mounted = last(render::config_map(&policy, None));
     assert_eq!(mounted.location, record_for("u-1", &spec, None).location);
     assert_eq!(mounted.max_ttl, stored.max_ttl);
+    assert_eq!(mounted.location_id, None, "the stored one may be stale");
     assert_eq!(last(render::withdrawal(&policy)), stored);
 }

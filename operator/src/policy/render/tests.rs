@@ -16,7 +16,7 @@ fn policy(generation: i64) -> ObservedPolicy {
 
 #[test]
 fn a_sidecar_can_read_the_config_map() {
-    let map = config_map(&policy(4));
+    let map = config_map(&policy(4), None);
     assert_eq!(map.metadata.name.as_deref(), Some("pawl-policy-payments"));
 
     let data = map.data.as_ref().unwrap();
@@ -36,7 +36,7 @@ fn a_sidecar_can_read_the_config_map() {
 
 #[test]
 fn the_policy_owns_its_config_map_without_blocking_deletion() {
-    let map = config_map(&policy(1));
+    let map = config_map(&policy(1), None);
     let owners = map.metadata.owner_references.unwrap();
     assert_eq!((owners.len(), owners[0].uid.as_str()), (1, "u-1"));
     assert_eq!(owners[0].block_owner_deletion, None);
@@ -44,7 +44,7 @@ fn the_policy_owns_its_config_map_without_blocking_deletion() {
 
 #[test]
 fn a_config_map_that_differs_is_not_up_to_date() {
-    let desired = config_map(&policy(4));
+    let desired = config_map(&policy(4), None);
     assert!(is_up_to_date(&desired, &desired));
 
     let mut extra_label = desired.clone();
@@ -60,7 +60,7 @@ fn a_config_map_that_differs_is_not_up_to_date() {
         "additional labels are ignored"
     );
 
-    assert!(!is_up_to_date(&config_map(&policy(3)), &desired));
+    assert!(!is_up_to_date(&config_map(&policy(3), None), &desired));
 
     let mut edited = desired.clone();
     edited
@@ -82,15 +82,15 @@ fn a_config_map_that_differs_is_not_up_to_date() {
 
 #[test]
 fn a_config_map_with_another_name_belongs_to_no_policy() {
-    let mut map = config_map(&policy(1));
+    let mut map = config_map(&policy(1), None);
     map.metadata.name = Some("other".to_owned());
     assert_eq!(policy_name(&map), None);
 }
 
 #[test]
 fn different_inputs_have_different_checksums() {
-    let one = config_map(&policy(1));
-    let two = config_map(&policy(2));
+    let one = config_map(&policy(1), None);
+    let two = config_map(&policy(2), None);
     let sums = [
         checksum([("a", Some(&one))]),
         checksum([("a", Some(&two))]),

@@ -126,7 +126,8 @@ impl ServedPolicies {
 fn obstacle(last: &LoadedPolicy, next: &LoadedPolicy) -> Option<(&'static str, String)> {
     if next.is_from_operator {
         let message = "the policy has moved, and leases at its old location have not expired yet";
-        let is_move = last.location.is_moved_by(&next.location);
+        let (old, new) = (&last.settings.backend, &next.settings.backend);
+        let is_move = !old.has_same_location(new);
         return is_move.then(|| (reasons::HELD_BACK, message.to_owned()));
     }
 

@@ -133,7 +133,7 @@ async fn a_new_leader_starts_the_wait_again() {
 async fn a_policy_without_a_record_is_held_back_too() {
     with_harness(|harness| async move {
         let old = serde_json::from_value(version("u-1", 1, "Efficiency", "a", "30s")).unwrap();
-        let map = json!(render::config_map(&old));
+        let map = json!(render::config_map(&old, None));
         harness.api.put(CONFIG_MAP_PATH, map);
         let edited = version("u-1", 2, "Efficiency", "b", "5s");
         harness.api.put(POLICY_PATH, edited);
@@ -157,6 +157,38 @@ async fn a_record_stays_while_a_new_pod_could_mount_the_deleted_policy() {
             harness.api.delete(CONFIG_MAP_PATH);
             sleep_secs(11).await;
             assert_eq!(harness.api.get(LOCATION_RECORD_PATH), None);
+        };
+        harness.run_as_leader(scenario).await;
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn the_location_id_changes_only_in_a_move() {
+    with_harness(|harness| async move {
+        let deliver = async |uid, generation, servers| {
+            let policy = version(uid, generation, "Correctness", servers, "5s");
+            harness.apply(policy).await;
+            sleep_secs(7).await;
+
+            let delivered = pawl_crds::parse(&harness.mounted_document()).unwrap();
+            assert_eq!(delivered.metadata.generation, Some(generation));
+            delivered.metadata.annotations.unwrap()["pawl.dev/location-id"].clone()
+        };
+
+        let scenario = async {
+            let first = deliver("u-1", 1, "a").await;
+            assert_eq!(deliver("u-1", 2, "a:5432,b").await, first);
+            assert_eq!(deliver("u-1", 3, "b").await, first);
+
+            let undone = version("u-1", 4, "Correctness", "c", "5s");
+            harness.schedule_pod();
+            harness.apply(undone).await;
+            assert_eq!(deliver("u-1", 5, "b").await, first);
+            assert_eq!(deliver("u-2", 1, "b").await, first);
+
+            harness.finish_pod();
+            assert_ne!(deliver("u-2", 2, "a").await, first);
         };
         harness.run_as_leader(scenario).await;
     })

@@ -14,6 +14,11 @@ fn delivered(generation: i64, purpose: &str, server: &str) -> String {
     etcd_policy(generation, purpose, server).replace("name: p,", &format!("name: p, {label},"))
 }
 
+fn with_location_id(file: &str, id: &str) -> String {
+    let annotation = format!("annotations: {{pawl.dev/location-id: {id}}}");
+    file.replace("name: p,", &format!("name: p, {annotation},"))
+}
+
 /// A sidecar that has a lease at the server `a`, and whose time passes only when a test says so.
 struct Holder {
     sidecar: TestSidecar,
@@ -150,4 +155,41 @@ fn a_sidecar_that_has_missed_the_withdrawal_leaves_the_old_server_at_once() {
             assert_eq!(holder.refusal(), None);
         });
     }
+}
+
+/// The sidecar has skipped the version with both servers. Its first file may be that of an
+/// operator that wrote no id.
+#[test]
+fn edits_that_keep_the_location_id_revoke_nothing() {
+    for purpose in ["Efficiency", "Correctness"] {
+        with_holder(purpose, async |mut holder| {
+            for (generation, server) in [(1, "a"), (3, "b")] {
+                let file = with_location_id(&delivered(generation, purpose, server), "first");
+                holder.mount("p.yaml", &file).await;
+            }
+
+            holder.advance(2 * SWITCH_TIMEOUT).await;
+            assert_eq!((holder.loss(), holder.refusal()), (None, None));
+            assert_eq!(holder.sidecar.served(), [("p".to_owned(), 3)]);
+
+            let moved = with_location_id(&delivered(4, purpose, "c"), "second");
+            holder.mount("p.yaml", &moved).await;
+            assert_eq!(holder.loss(), Some(LossReason::PolicyRemoved));
+        });
+    }
+}
+
+#[test]
+fn a_rollback_and_an_upgrade_of_the_operator_revoke_nothing() {
+    with_holder("Correctness", async |mut holder| {
+        let file = delivered(1, "Correctness", "a");
+        for file in [
+            with_location_id(&file, "first"),
+            etcd_policy(1, "Correctness", "a"),
+            with_location_id(&file, "second"),
+        ] {
+            holder.mount("p.yaml", &file).await;
+            assert_eq!((holder.loss(), holder.refusal()), (None, None));
+        }
+    });
 }
