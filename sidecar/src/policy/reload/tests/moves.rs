@@ -193,3 +193,19 @@ fn a_rollback_and_an_upgrade_of_the_operator_revoke_nothing() {
         }
     });
 }
+
+#[test]
+fn deleting_a_withdrawn_policy_lets_its_leases_finish() {
+    with_holder("Efficiency", async |mut holder| {
+        holder.mount("p.withdrawn.yaml", WITHDRAWAL).await;
+        fs::remove_file(holder.sidecar.dir.path().join("p.withdrawn.yaml")).unwrap();
+
+        holder.advance(2 * SWITCH_TIMEOUT).await;
+        assert_eq!(holder.loss(), None);
+
+        // Creating the policy at the new location starts the move again.
+        holder.mount("p.withdrawn.yaml", WITHDRAWAL).await;
+        holder.advance(SWITCH_TIMEOUT).await;
+        assert_eq!(holder.loss(), Some(LossReason::PolicyRemoved));
+    });
+}
