@@ -1,6 +1,6 @@
 # A pod on the node's network, with a sidecar that is written by hand: see docs/injection.md.
 # The policy `nightly` needs `sidecar.auth: Token`, because every process of the node reaches the port.
-# The operator does not watch this pod, so stop it before you move the policy.
+# The operator does not watch this pod, so a move of the policy waits until you restart the pod.
 apiVersion: v1
 kind: Pod
 metadata:

@@ -53,6 +53,7 @@ mod sidecars;
 pub mod status;
 mod sweep;
 mod sync;
+mod unwatched;
 pub mod validate;
 
 pub use controller::PolicyController;

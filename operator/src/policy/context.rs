@@ -13,7 +13,7 @@ use pawl_kit::clock::Clock;
 
 use super::{
     ObservedPolicy, apply::ApiWriter, fetch::StatusClient, leader_label::CandidateTable,
-    pod::ObservedPod, sidecars::SidecarTracker,
+    pod::ObservedPod, sidecars::SidecarTracker, unwatched::UnwatchedPods,
 };
 use crate::metrics::LeaderMetrics;
 
@@ -24,6 +24,7 @@ pub(super) struct ReconcileContext {
     pub(super) config_maps: Store<ConfigMap>,
     pub(super) pods: Store<ObservedPod>,
     pub(super) sidecars: Mutex<SidecarTracker>,
+    pub(super) unwatched: Mutex<UnwatchedPods>,
     pub(super) candidates: Mutex<CandidateTable>,
     /// The retry backoff of each policy whose last reconcile failed.
     pub(super) backoffs: Mutex<HashMap<ObjectRef<ObservedPolicy>, DefaultBackoff>>,

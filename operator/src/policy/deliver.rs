@@ -40,10 +40,16 @@ pub(super) async fn deliver(
     };
     let names = [record::config_map_name(name), render::config_map_name(name)];
 
-    // Plan against the cache first, which needs no API calls if nothing has to change.
+    // Plan against the cache first, which needs no API calls unless something changes or moves.
     let mut stored = names
         .each_ref()
         .map(|name| context.config_map(namespace, name));
+    if is_withdrawn(policy, &stored) {
+        let withdrawal = render::file_hash(&render::withdrawal(policy));
+        context
+            .refresh_unwatched_pods(namespace, name, &withdrawal)
+            .await?;
+    }
     let (delivery, desired) = plan(&stored);
     if stored.iter().zip(&desired).all(is_up_to_date) {
         return Ok(delivery);

@@ -18,6 +18,8 @@ use super::record::LocationRecord;
 pub struct HandoverWait {
     /// The names of the pods that may still use the earlier version.
     pub pods: Vec<String>,
+    /// The names of the pods that the operator does not watch, and that have to end.
+    pub unwatched_pods: Vec<String>,
     /// The time remaining until the leases of terminated sidecars have expired.
     pub remaining: Duration,
     /// The longest ttl of a lease at the old location, if it is known.
@@ -35,6 +37,18 @@ pub struct PossibleHolders {
     /// When the last sidecar that may have left leases behind has exited, or will have. It is never
     /// before this leader first listed the pods.
     pub last_exit: Instant,
+    /// The pods that the operator does not watch, or `None` until they have been listed after the
+    /// withdrawal.
+    pub unwatched: Option<UnwatchedHolders>,
+}
+
+/// The pods that may have mounted an earlier version, and that the operator does not poll.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct UnwatchedHolders {
+    /// The names of those that still run.
+    pub pods: Vec<String>,
+    /// When the last of the others has exited, or will have.
+    pub last_exit: Instant,
 }
 
 /// Returns what a policy that stores its keys at `location` has to wait for, or `None` if it may be
@@ -51,6 +65,7 @@ pub fn required_wait(
         // If both ConfigMaps are gone, only the sidecars' reports can reveal an earlier version.
         return (!holders.using_other_version.is_empty()).then_some(HandoverWait {
             pods: holders.using_other_version,
+            unwatched_pods: Vec::new(),
             remaining: Duration::ZERO,
             max_ttl: None,
         });
@@ -59,15 +74,23 @@ pub fn required_wait(
         return None;
     }
 
-    let expiry = holders.last_exit.saturating_add(earlier.max_ttl.as_std());
+    // Until the pods have been listed, an unwatched one may be exiting right now.
+    let unwatched = holders.unwatched.unwrap_or(UnwatchedHolders {
+        pods: Vec::new(),
+        last_exit: now,
+    });
+    let last_exit = holders.last_exit.max(unwatched.last_exit);
+    let expiry = last_exit.saturating_add(earlier.max_ttl.as_std());
     let wait = HandoverWait {
         pods: holders.unconfirmed,
+        unwatched_pods: unwatched.pods,
         remaining: expiry.saturating_since(now),
         max_ttl: Some(earlier.max_ttl),
     };
 
     // Until the withdrawal is in place, a new pod can still mount the earlier version.
-    let is_over = is_withdrawn && wait.pods.is_empty() && wait.remaining.is_zero();
+    let has_pods = !wait.pods.is_empty() || !wait.unwatched_pods.is_empty();
+    let is_over = is_withdrawn && !has_pods && wait.remaining.is_zero();
     (!is_over).then_some(wait)
 }
 

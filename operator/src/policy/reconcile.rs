@@ -16,6 +16,7 @@ use super::{
     deliver::deliver,
     events,
     status::{self, DeliveryOutcome},
+    unwatched::LIST_INTERVAL,
     validate::validate,
 };
 
@@ -62,8 +63,8 @@ pub(super) fn error_policy(
     Action::requeue(delay)
 }
 
-/// Writes the ConfigMaps and the status. Returns the remaining wait if the policy is held back only
-/// until old leases have expired.
+/// Writes the ConfigMaps and the status. Returns when to check again if the policy is held back by
+/// something that no watch reports.
 async fn update_objects(
     policy: &ObservedPolicy,
     context: &ReconcileContext,
@@ -91,6 +92,7 @@ async fn update_objects(
     delivery.and(status_result)?;
 
     Ok(match outcome {
+        DeliveryOutcome::HeldBack(wait) if !wait.unwatched_pods.is_empty() => Some(LIST_INTERVAL),
         DeliveryOutcome::HeldBack(wait) if wait.pods.is_empty() => Some(wait.remaining),
         _ => None,
     })

@@ -51,6 +51,11 @@ pub(super) async fn sweep(context: &ReconcileContext) {
 
         let policy_exists = |policy: &_, _: &mut _| context.policies.get(policy).is_some();
         context.backoffs.lock().retain(policy_exists);
+        let has_record = |namespace: &str, policy: &str| {
+            let name = record::config_map_name(policy);
+            context.config_map(namespace, &name).is_some()
+        };
+        context.unwatched.lock().retain(has_record);
         for map in context.config_maps.state() {
             remove_record_if_unused(&map, context).await;
         }
@@ -86,18 +91,29 @@ async fn remove_record_if_unused(map: &ConfigMap, context: &ReconcileContext) {
 
     // If the ConfigMap is empty, the policy was never delivered, and so has no leases.
     let max_ttl = record.map_or_default(|record| record.max_ttl);
+    // The record is rewritten whenever the policy is created again.
+    let deletion = map.metadata.resource_version.as_deref().unwrap_or_default();
     // Nothing confirms a deletion, so even a sidecar that lists no policy may yet read this one.
     let leases_may_exist = || {
+        let Some(unwatched) = context.unwatched.lock().get(namespace, name, deletion) else {
+            return true;
+        };
         let pods = context.pods_referencing(namespace, name);
         let last_exit = context.sidecars.lock().last_exit(namespace, name);
+        let last_exit = last_exit.max(unwatched.last_exit);
         pods.iter().any(|pod| pod::may_hold_leases(pod))
+            || !unwatched.pods.is_empty()
             || context.clock.now() < last_exit.saturating_add(max_ttl.as_std())
     };
-    if leases_may_exist() {
-        return;
-    }
 
     let removal = async {
+        context
+            .refresh_unwatched_pods(namespace, name, deletion)
+            .await?;
+        if leases_may_exist() {
+            return Ok(());
+        }
+
         let writer = &context.writer;
         writer
             .check_holders_are_cached(namespace, name, &context.pods)

@@ -297,13 +297,13 @@ async fn a_policy_that_is_recreated_on_another_server_is_held_back() {
             sleep_secs(3).await;
             assert!(harness.mounted_document().contains("//b:"));
 
-            // No pod has used policy `b`, so `c` need not wait for leases. A new pod could still
-            // read `b` until it is withdrawn, so the withdrawal comes first.
+            // A new pod could still read `b` until it is withdrawn, so the withdrawal comes first.
             harness.take_writes();
             harness.api.put(POLICY_PATH, postgres_policy("c"));
             sleep_secs(1).await;
             let withdrawal = harness.api.take_writes().remove(0).body;
             assert!(withdrawal["data"]["payments.withdrawn.yaml"].is_string());
+            sleep_secs(5).await;
             assert!(harness.mounted_document().contains("//c:"));
         };
         harness.run_as_leader(scenario).await;

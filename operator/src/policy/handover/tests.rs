@@ -20,6 +20,10 @@ fn holders(unconfirmed: &[&str], using_other_version: &[&str]) -> PossibleHolder
         unconfirmed: owned(unconfirmed),
         using_other_version: owned(using_other_version),
         last_exit: at_secs(100),
+        unwatched: Some(UnwatchedHolders {
+            pods: Vec::new(),
+            last_exit: at_secs(50),
+        }),
     }
 }
 

@@ -1,6 +1,6 @@
 //! The fields of a pod's JSON from which an [`ObservedPod`] is made. All others are skipped.
 
-use std::time::Duration;
+use std::{collections::BTreeSet, time::Duration};
 
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use pawl_crds::{
@@ -10,7 +10,7 @@ use pawl_crds::{
 use serde::Deserialize;
 
 use super::{LeaderLabel, ObservedPod};
-use crate::{inject::is_mesh_container, response::MetadataFields};
+use crate::{inject::is_mesh_container, policy::render, response::MetadataFields};
 
 /// The termination grace period of a pod that does not set one.
 const DEFAULT_GRACE_PERIOD: Duration = Duration::from_secs(30);
@@ -50,6 +50,25 @@ struct SpecFields {
     init_containers: Vec<ContainerFields>,
     node_name: Option<String>,
     termination_grace_period_seconds: Option<i64>,
+    volumes: Vec<VolumeFields>,
+}
+
+/// A volume, or a source of a projected volume.
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct VolumeFields {
+    config_map: Option<ConfigMapFields>,
+    projected: Option<ProjectedFields>,
+}
+
+#[derive(Deserialize)]
+struct ConfigMapFields {
+    name: Option<String>,
+}
+
+#[derive(Deserialize)]
+struct ProjectedFields {
+    sources: Option<Vec<VolumeFields>>,
 }
 
 #[derive(Deserialize)]
@@ -122,6 +141,7 @@ impl From<PodFields> for ObservedPod {
             }),
             restart_time: restart_time(&status),
             has_terminated: matches!(&*status.phase, "Succeeded" | "Failed"),
+            mounted_policies: mounted_policies(&spec.volumes),
             has_sidecar: spec
                 .init_containers
                 .iter()
@@ -132,6 +152,22 @@ impl From<PodFields> for ObservedPod {
             grace_period: grace_seconds.map_or(DEFAULT_GRACE_PERIOD, Duration::from_secs),
         }
     }
+}
+
+/// Returns the policies whose ConfigMaps are among `volumes`, unless they exceed the maximum.
+fn mounted_policies(volumes: &[VolumeFields]) -> Option<BTreeSet<String>> {
+    let projected = volumes
+        .iter()
+        .filter_map(|it| it.projected.as_ref()?.sources.as_ref());
+    let policies: BTreeSet<_> = volumes
+        .iter()
+        .chain(projected.flatten())
+        .filter_map(|source| source.config_map.as_ref()?.name.as_deref())
+        .filter_map(|name| name.strip_prefix(render::NAME_PREFIX))
+        .filter(|name| is_policy_name(name))
+        .map(str::to_owned)
+        .collect();
+    (policies.len() <= MAX_POLICIES_PER_POD).then_some(policies)
 }
 
 /// Computes [`ObservedPod::restart_time`]. All containers may use the sidecar, except the sidecar

@@ -155,7 +155,7 @@ async fn a_record_stays_while_a_new_pod_could_mount_the_deleted_policy() {
             assert!(harness.api.get(LOCATION_RECORD_PATH).is_some());
 
             harness.api.delete(CONFIG_MAP_PATH);
-            sleep_secs(11).await;
+            sleep_secs(21).await;
             assert_eq!(harness.api.get(LOCATION_RECORD_PATH), None);
         };
         harness.run_as_leader(scenario).await;
@@ -189,6 +189,100 @@ async fn the_location_id_changes_only_in_a_move() {
 
             harness.finish_pod();
             assert_ne!(deliver("u-2", 2, "a").await, first);
+        };
+        harness.run_as_leader(scenario).await;
+    })
+    .await;
+}
+
+/// Returns a running pod that was not injected, and that mounts `volume`.
+fn hand_written_pod(uid: &str, volume: &Value) -> Value {
+    json!({
+        "metadata": {"uid": uid},
+        "spec": {"nodeName": "node", "volumes": [{"emptyDir": {}}, volume]},
+        "status": {"phase": "Running"},
+    })
+}
+
+fn policy_volume() -> Value {
+    json!({"configMap": {"name": "pawl-policy-payments"}})
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_move_waits_until_a_pod_that_was_not_injected_is_replaced() {
+    let projected = json!({"projected": {"sources": [{"secret": {}}, policy_volume()]}});
+    for volume in [policy_volume(), projected] {
+        with_harness(|harness| async move {
+            let first_leader = async {
+                let other = json!({"configMap": {"name": "pawl-policy-other"}});
+                let other_path = "/api/v1/namespaces/shop/pods/other";
+                harness.api.put(other_path, hand_written_pod("o", &other));
+                harness.api.put(POD_PATH, hand_written_pod("old", &volume));
+
+                for (generation, server) in [(1, "a"), (2, "b")] {
+                    let policy = version("u-1", generation, "Correctness", server, "20s");
+                    harness.apply(policy).await;
+                    sleep_secs(120).await;
+                }
+                assert_eq!(harness.mounted_document(), "");
+            };
+            harness.run_as_leader(first_leader).await;
+
+            let second_leader = async {
+                sleep_secs(120).await;
+                let status = harness.api.get(POLICY_PATH).unwrap()["status"].to_string();
+                assert!(status.contains("Restart these pods"), "{status}");
+                assert!(status.contains(": app-1\""), "{status}");
+
+                // The deletion may have been forced, so the grace period and the kubelet's delay
+                // (40 s) come before the ttl.
+                harness.api.delete(POD_PATH);
+                harness.api.put(POD_PATH, hand_written_pod("new", &volume));
+                sleep_secs(59).await;
+                assert_eq!(harness.mounted_document(), "");
+                sleep_secs(8).await;
+                assert!(harness.mounted_document().contains("//b:"));
+            };
+            harness.run_as_leader(second_leader).await;
+        })
+        .await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_move_waits_for_a_pod_that_was_not_injected_and_has_just_ended() {
+    with_harness(|harness| async move {
+        let scenario = async {
+            let pod = hand_written_pod("old", &policy_volume());
+            harness.api.put(POD_PATH, pod);
+            let policy = |generation, server| version("u", generation, "Efficiency", server, "20s");
+            harness.apply(policy(1, "a")).await;
+            sleep_secs(120).await;
+
+            harness.api.delete(POD_PATH);
+            harness.apply(policy(2, "b")).await;
+            harness.assert_delivered_after(20, "b").await;
+        };
+        harness.run_as_leader(scenario).await;
+    })
+    .await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_record_stays_while_a_pod_that_was_not_injected_may_use_the_deleted_policy() {
+    with_harness(|harness| async move {
+        let scenario = async {
+            harness.apply(postgres_policy("a")).await;
+            let pod = hand_written_pod("old", &policy_volume());
+            harness.api.put(POD_PATH, pod);
+            harness.api.delete(POLICY_PATH);
+            harness.api.delete(CONFIG_MAP_PATH);
+            sleep_secs(120).await;
+            assert!(harness.api.get(LOCATION_RECORD_PATH).is_some());
+
+            harness.finish_pod();
+            sleep_secs(21).await;
+            assert_eq!(harness.api.get(LOCATION_RECORD_PATH), None);
         };
         harness.run_as_leader(scenario).await;
     })
