@@ -626,7 +626,7 @@ spec:
                         - Allow
                         type: string
                       keepTokens:
-                        description: How long a key's last fencing token is kept after the key was last used. Tokens keep increasing even if the server's clock is set back by up to this much. For this long, each unused key occupies about 200 bytes of the server's memory. Without cluster, this applies only to keys with over 1,000 grants a second, and other keys are deleted after 15 minutes. 2h to 720h. If unset, 24h.
+                        description: How long a key's last fencing token is kept after the key was last used. Tokens keep increasing even if the server's clock is set back by up to this much. For this long, each unused key occupies about 200 bytes of the server's memory. Without cluster, this applies only to keys whose tokens are ahead of the clock, and other keys are deleted after 15 minutes. 2h to 720h. If unset, 24h.
                         maxLength: 28
                         minLength: 2
                         pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
