@@ -429,6 +429,26 @@ fn a_drain_sends_lost() {
     assert_eq!(sidecar.process.wait().unwrap().code(), Some(0));
 }
 
+/// The owner may close its watch just as `lost` is sent, and then still relies on its expiry.
+#[test]
+fn a_watched_lease_keeps_its_key_after_lost_until_it_is_released() {
+    let mut sidecar = TestSidecar::start();
+    let grant = sidecar.acquire("p/k", "{\"ttl\":\"1m\"}");
+    let path = format!("/v1/leases/{}/events", grant["leaseId"].as_str().unwrap());
+    let mut connection = sidecar.connect();
+    connection.send(format_request("GET", &path, "", ""));
+    expect_stream_head(&mut connection);
+
+    sidecar.signal("TERM");
+    while read_event_name(&mut connection) != "lost" {}
+
+    // The sidecar exits as soon as it has freed the key.
+    std::thread::sleep(Duration::from_millis(500));
+    assert_eq!(sidecar.process.try_wait().unwrap(), None);
+    assert_eq!(release(&sidecar, &grant), 410);
+    assert_eq!(sidecar.process.wait().unwrap().code(), Some(0));
+}
+
 #[test]
 fn http_1_0_gets_its_events_without_chunks() {
     let sidecar = TestSidecar::start();

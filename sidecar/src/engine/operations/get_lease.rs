@@ -1,6 +1,8 @@
 //! Reports the state of a lease to its owner. Each of these operations counts as owner activity,
 //! and so restarts the lease's idle limit (`lease.idle`).
 
+use std::time::Duration;
+
 use pawl_kit::clock::Clock;
 use pawl_lock::{Instant, LeaseRef, LossReason, slot::SlotEvent};
 
@@ -42,9 +44,17 @@ impl Engine {
     /// Records that the owner of a lease has opened a stream, which suspends the idle limit until
     /// the guard is dropped. A lease may have several streams at once.
     ///
+    /// An owner may close such a stream just as `lost` is sent, and keep relying on its lease. So
+    /// unless another stream holds the lease, its notice lasts until its reported expiry
+    /// (invariant: Reported expiries are binding).
+    ///
     /// # Errors
     /// Returns the same errors as [`Engine::get_lease`].
     pub fn attach_stream(&self, id: &LeaseId) -> Result<AttachGuard, EngineError> {
+        if self.state().leases.get(id)?.attached_streams == 0 {
+            self.extend_notice(id, Duration::MAX);
+        }
+
         let now = self.clock().now();
         let is_opened = true;
         self.state().update_attachment(now, id, is_opened)?;

@@ -90,8 +90,7 @@ fn a_lapsing_lease_is_valid_until_its_reported_expiry_unless_it_has_a_stream() {
         async |harness| {
             let engine = harness.start_engine();
             let plain = harness.grant("plain");
-            let streamed = harness.grant("streamed");
-            let attached = harness.engine.attach_stream(&streamed.lease_id).unwrap();
+            let streamed = harness.grant_on_stream("streamed");
             let mut events = harness.engine.subscribe(&streamed.lease_id).unwrap();
             let retained = harness.grant("retained").lease_id;
             harness.release(&retained).await.unwrap();
@@ -121,7 +120,6 @@ fn a_lapsing_lease_is_valid_until_its_reported_expiry_unless_it_has_a_stream() {
             );
             harness.advance(Duration::from_secs(1)).await;
             assert_eq!(harness.holder_count("plain").await, 0);
-            drop(attached);
         },
     );
 }

@@ -79,8 +79,7 @@ fn a_lease_that_is_given_up_counts_as_lost_with_its_cause_and_frees_its_key() {
 fn a_broken_lease_keeps_its_key_closed_until_its_reported_expiry_even_on_a_stream() {
     let spec = "{backend: {memory: {}}, lease: {ttl: 10s, lockDelay: 3s}}";
     with_harness(spec, async |harness| {
-        let lease = harness.grant("a");
-        let _stream = harness.engine.attach_stream(&lease.lease_id).unwrap();
+        let lease = harness.grant_on_stream("a");
         let mut next = harness.begin_acquire("a", wait_secs(30)).unwrap();
 
         let broken = break_lease(&harness, "a", token(&lease)).unwrap();
