@@ -32,7 +32,7 @@ pub fn tls_explanation(reason: &str) -> &'static str {
     match reason {
         "not_tls" => {
             "does not use TLS on this port: use its TLS port, or remove TLS from the policy (for \
-             Postgres, add sslmode=disable to the URL)"
+             Postgres, TLS is the default off the loopback: add sslmode=disable to the URL)"
         }
         "tls_expected" => {
             "expects TLS on this port: enable TLS in the policy, or use the server's plaintext \
