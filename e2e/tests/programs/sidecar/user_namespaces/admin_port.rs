@@ -36,9 +36,9 @@ fn in_a_pod_it_listens_on_all_addresses() {
     assert_eq!(admin_address(&pod), "0.0.0.0:4601");
 }
 
-/// A port that a container publishes does not lead to its loopback.
+/// A container may run in its host's network.
 #[test]
-fn in_the_image_it_listens_on_all_addresses() {
+fn in_the_image_it_listens_only_on_the_loopback() {
     let dockerfile = include_str!("../../../../../Dockerfile");
     let (_, stage) = dockerfile.split_once("FROM base AS sidecar").unwrap();
     let variables: Vec<_> = stage
@@ -46,5 +46,5 @@ fn in_the_image_it_listens_on_all_addresses() {
         .filter_map(|line| line.strip_prefix("ENV ")?.split_once('='))
         .collect();
 
-    assert_eq!(admin_address(&variables), "0.0.0.0:4601");
+    assert_eq!(admin_address(&variables), "127.0.0.1:4601");
 }
