@@ -180,8 +180,8 @@ pub struct Args {
     #[arg(long, env = "PAWL_LEADER", value_name = "POLICY/KEY", hide = true)]
     leader: Option<LeaderKey>,
 
-    /// Address of /livez, /readyz, /metrics and /status. Default: 127.0.0.1:4601, or 0.0.0.0:4601 in
-    /// a Kubernetes pod
+    /// Address of /livez, /readyz, /metrics and /status. Default: 127.0.0.1:4601, or 0.0.0.0:4601
+    /// in a Kubernetes pod
     #[arg(
         long,
         env = "PAWL_ADMIN",

@@ -94,8 +94,8 @@ impl PostgresSpec {
         self.split_ssl_mode().0
     }
 
-    /// Returns whether connections use TLS. Without `tls` and an `sslmode`, they do unless they stay
-    /// on this machine.
+    /// Returns whether connections use TLS. Without `tls` and an `sslmode`, they do unless they
+    /// stay on this machine.
     pub fn uses_tls(&self) -> bool {
         match self.split_ssl_mode().1 {
             _ if self.tls.is_some() => true,

@@ -62,8 +62,8 @@ struct PromotionPlan {
     /// How far the standby's clock is ahead.
     clock_offset_secs: i64,
     is_shutdown_clean: bool,
-    /// Whether some sidecars keep using the former primary for a while after the promotion. There is
-    /// no lag then, so that the new primary has the holds that move to it.
+    /// Whether some sidecars keep using the former primary for a while after the promotion. There
+    /// is no lag then, so that the new primary has the holds that move to it.
     is_shut_off_late: bool,
 }
 
