@@ -23,6 +23,9 @@ func (c *Client) acquire(
 	if lease, err := c.acquireNested(ctx, r); lease != nil || err != nil {
 		return lease, err
 	}
+	if op == opTryLock {
+		return c.try(ctx, r)
+	}
 
 	calledAt, wait := time.Now(), r.wait.value
 	var outageStart time.Time

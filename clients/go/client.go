@@ -58,7 +58,8 @@ func WithTokenFile(path string) ClientOption {
 }
 
 // WithRetryFor sets how long an acquire is retried while it fails with [ErrUnavailable], even if
-// its [Wait] is shorter. The default is 10 s, or 0 with a [MemorySidecar].
+// its [Wait] is shorter. The default is 10 s, or 0 with a [MemorySidecar]. It does not apply to
+// [Client.TryLock].
 func WithRetryFor(d time.Duration) ClientOption {
 	return func(s *settings) { s.retryFor = optionalDuration{d, true} }
 }
@@ -149,11 +150,11 @@ func (c *Client) WithLock(ctx context.Context, key string, work Work, options ..
 	return lease.run(ctx, work)
 }
 
-// TryLock is like [Client.Lock], but reports false instead of waiting if somebody holds the key. If
-// the holder seems to have died, it waits for up to two ttls plus the lock delay.
+// TryLock is like [Client.Lock], but reports false instead of waiting if somebody holds the key.
 //
-// It blocks for that long during an outage or a recovery pause too. To fail at once, call
-// [Client.Lock] with a [Wait] of 0, on a client whose [WithRetryFor] is 0.
+// It fails at once with [ErrUnavailable] during an outage or a recovery pause, and with [ErrHeld]
+// if it is [Shared] and a writer is queued. If the holder seems to have died, it waits for up to
+// two ttls plus the lock delay, and then fails with [ErrHeld]. [Timeout] changes these waits.
 func (c *Client) TryLock(
 	ctx context.Context, key string, options ...Option,
 ) (lease *Lease, ok bool, err error) {
@@ -165,7 +166,7 @@ func (c *Client) TryLockAll(
 	ctx context.Context, keys []string, options ...Option,
 ) (lease *Lease, ok bool, err error) {
 	lease, err = c.acquire(ctx, opTryLock, keys, options)
-	if errors.Is(err, ErrHeld) {
+	if refusal := asKind(err, ErrHeld); refusal != nil && refusal.allowsSkip() {
 		return nil, false, nil
 	}
 	return lease, err == nil, err

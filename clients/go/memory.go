@@ -65,7 +65,7 @@ func (m *MemorySidecar) Hold(key string) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	if blocker := m.findBlocker(c); blocker != nil {
-		return blocker.heldError()
+		return c.refusal(blocker)
 	}
 	c.assignTokens()
 	c.state = heldByTest
@@ -184,10 +184,7 @@ func (m *MemorySidecar) holder(_ context.Context, policy, key string) (*Holder, 
 
 // waitForTurn returns nil when nothing blocks the claim. It unlocks m.mu while it waits.
 func (m *MemorySidecar) waitForTurn(ctx context.Context, c *claim) error {
-	startedAt, wait := time.Now(), c.wait.value
-	if c.skipIfHeld {
-		wait = 0
-	}
+	startedAt := time.Now()
 
 	for ctx.Err() == nil {
 		if m.isFailing || c.hasFailed {
@@ -201,9 +198,10 @@ func (m *MemorySidecar) waitForTurn(ctx context.Context, c *claim) error {
 			return nil
 		}
 
-		timeout := wait - time.Since(startedAt)
-		if timeout <= 0 {
-			return blocker.heldError()
+		refusal := c.refusal(blocker)
+		timeout := c.wait.value - time.Since(startedAt)
+		if timeout <= 0 || c.skipIfHeld && refusal.allowsSkip() {
+			return refusal
 		}
 		// Not only the blocker matters, because any permit may become free first.
 		for _, other := range m.claims {

@@ -189,14 +189,20 @@ func (c *claim) holderOf(key string) *Holder {
 	return &Holder{Owner: cmp.Or(c.owner, "memory"), Token: c.tokens[key]}
 }
 
-// heldError returns the error of a caller that this claim blocks.
-func (c *claim) heldError() error {
-	holder := c.holderOf(c.keys[0])
+// refusal returns the error of this claim, which blocker keeps from its keys.
+func (c *claim) refusal(blocker *claim) *Error {
+	keys := strings.Join(blocker.keys, ", ")
+	if c.shared && blocker.state == waiting {
+		detail := fmt.Sprintf("the key %s is reserved for an earlier waiter", keys)
+		return &Error{Kind: ErrHeld, Code: "held", Reason: "reserved", Detail: detail}
+	}
+
+	holder := blocker.holderOf(blocker.keys[0])
 	reason := "held"
-	if c.state == ended {
+	if blocker.state == ended {
 		reason = "min_hold"
 	}
 
-	detail := fmt.Sprintf("the key %s is held by %s", strings.Join(c.keys, ", "), holder.Owner)
+	detail := fmt.Sprintf("the key %s is held by %s", keys, holder.Owner)
 	return &Error{Kind: ErrHeld, Code: "held", Reason: reason, Detail: detail, Holder: holder}
 }

@@ -158,10 +158,23 @@ func (l *Lease) awaitTurn(ctx context.Context) error {
 	case <-l.turn:
 		return nil
 	default:
-		detail := fmt.Sprintf("the key %s is held by another call inside the same outer lease",
-			strings.Join(l.keys, ", "))
-		return &Error{Kind: ErrHeld, Code: "held", Reason: "held", Detail: detail}
+		return l.refusal()
 	}
+}
+
+// refusal returns the error of a lease that has not got its turn.
+func (l *Lease) refusal() error {
+	l.state.mu.Lock()
+	defer l.state.mu.Unlock()
+
+	// A reader that finds readers at the front is only behind a writer that waits for them.
+	reason := "held"
+	if l.request.shared && l.outer.inner[0].request.shared {
+		reason = "reserved"
+	}
+	detail := fmt.Sprintf("the key %s is busy with another call inside the same outer lease",
+		strings.Join(l.keys, ", "))
+	return &Error{Kind: ErrHeld, Code: "held", Reason: reason, Detail: detail}
 }
 
 // awaitInner admits no more inner leases, and waits for the last turn. A loss ends that early, and

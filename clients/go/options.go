@@ -72,6 +72,16 @@ func Wait(d time.Duration) Option {
 	})
 }
 
+// Timeout limits the whole call of TryLock. Within it, the try waits out an outage, a queued writer
+// and a dead holder, but never a live holder. It then fails with [ErrUnavailable] or [ErrHeld].
+//
+// With 0, the try sends one request, and waits only for its response.
+func Timeout(d time.Duration) Option {
+	return onlyFor("Timeout", []operation{opTryLock}, func(r *request) error {
+		return r.timeout.set("Timeout", d)
+	})
+}
+
 // Shared lets Lock and TryLock hold the key together with other shared leases.
 func Shared() Option {
 	return onlyFor("Shared", []operation{opLock, opTryLock}, func(r *request) error {
@@ -166,12 +176,12 @@ type request struct {
 	// sidecar is the identity of the transport.
 	sidecar any
 
-	wait, ttl, maxHold, minHold, margin, keep optionalDuration
+	wait, timeout, ttl, maxHold, minHold, margin, keep optionalDuration
 }
 
 // newRequest validates what the sidecar cannot validate, because it would not reach it intact.
 func newRequest(op operation, policy string, keys []string, options []Option) (*request, error) {
-	r := &request{op: op, policy: policy, skipIfHeld: op == opTryLock}
+	r := &request{op: op, policy: policy, wait: optionalDuration{isSet: op == opTryLock}}
 
 	if len(keys) == 0 {
 		return nil, invalid("invalid_key", "the list of keys is empty; pass at least one key")

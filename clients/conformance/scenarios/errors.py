@@ -76,7 +76,7 @@ def a_sidecar_may_start_late(scene):
     """It also creates its token file only then."""
     sidecar = scene.sidecar(start=False, sidecar={"auth": "Token"})
     probe = scene.probe(sidecar, tokenFile=str(sidecar.token_file))
-    calls = [probe.start("lock", "a", waitMs=0), probe.start("tryLock", "b")]
+    calls = [probe.start("lock", "a", waitMs=0), probe.start("tryLock", "b", timeoutMs=20_000)]
 
     time.sleep(1.5)
     sidecar.start()
@@ -90,7 +90,7 @@ def a_missing_sidecar_is_unavailable_after_ten_seconds(scene):
     probe = scene.probe(sidecar)
 
     watch = Stopwatch()
-    for call in [probe.start(op, "k") for op in ("lock", "tryLock", "once")]:
+    for call in [probe.start(op, "k") for op in ("lock", "once")]:
         error = call.error("Unavailable", timeout=20)
         require_between(watch.elapsed(), 9, 14, "the time of the retries")
         require_equal(error["code"], "no_sidecar", "the code")

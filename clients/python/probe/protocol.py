@@ -28,6 +28,7 @@ OPTIONS = {
     "maxHoldMs": "max_hold",
     "minHoldMs": "min_hold",
     "marginMs": "margin",
+    "timeoutMs": "timeout",
     "keepMs": "keep",
     "retryForMs": "retry_for",
 }

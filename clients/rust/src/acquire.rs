@@ -12,6 +12,8 @@ use crate::lease::Lease;
 use crate::request::{AcquireRequest, Wait};
 use crate::transport::{Event, EventStream, Grant, Transport};
 
+mod try_lock;
+
 const INITIAL_RETRY_DELAY: Duration = Duration::from_millis(50);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 
@@ -27,6 +29,14 @@ pub(crate) async fn acquire(client: &Client, request: &AcquireRequest) -> Result
         return Ok(lease);
     }
 
+    if request.is_try {
+        try_lock::acquire(&client.transport, request).await
+    } else {
+        acquire_with_retries(client, request).await
+    }
+}
+
+async fn acquire_with_retries(client: &Client, request: &AcquireRequest) -> Result<Lease, Error> {
     let clock = client.transport.clock();
     let wait_until = match request.wait {
         Wait::Unlimited => None,
@@ -38,12 +48,8 @@ pub(crate) async fn acquire(client: &Client, request: &AcquireRequest) -> Result
     let mut delay = INITIAL_RETRY_DELAY;
 
     loop {
-        let started_at = clock.now();
-        let mut attempt = Attempt {
-            transport: &client.transport,
-            request: &request,
-            last_received: started_at,
-        };
+        let mut attempt = Attempt::new(&client.transport, &request);
+        let started_at = attempt.last_received;
         let error = match attempt.run().await {
             Err(error @ Error::Unavailable { .. }) => error,
             result => return result,
@@ -84,7 +90,15 @@ struct Attempt<'a> {
     last_received: Instant,
 }
 
-impl Attempt<'_> {
+impl<'a> Attempt<'a> {
+    fn new(transport: &'a Transport, request: &'a AcquireRequest) -> Self {
+        Self {
+            transport,
+            request,
+            last_received: transport.clock().now(),
+        }
+    }
+
     async fn run(&mut self) -> Result<Lease, Error> {
         let mut stream = self.transport.open(self.request).await?;
         let grant = self.wait_for_grant(stream.as_mut()).await?;
@@ -119,11 +133,12 @@ impl Attempt<'_> {
                 Event::Granted(grant) => return Ok(grant),
                 Event::Refused(error) => return Err(error),
                 Event::Ended(end) => return Err(no_grant(&end.detail)),
+                Event::Failing(error) if self.request.is_try => return Err(error),
                 Event::Failing(error) => {
                     if !is_failing {
                         warn!(
                             keys = ?self.request.keys,
-                            error,
+                            %error,
                             "still waiting, but backend calls are failing"
                         );
                     }

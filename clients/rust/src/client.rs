@@ -60,11 +60,10 @@ impl Client {
     /// Acquires a key unless somebody holds it. Await the result to get the
     /// [`Lease`](crate::Lease), or `None`.
     ///
-    /// If the holder seems to have died, this waits for up to two ttls plus the lock delay.
-    ///
-    /// It waits for that long during an outage or a recovery pause too. To fail at once, call
-    /// [`lock`](Self::lock) with a `wait` of zero, on a client whose
-    /// [`retry_for`](ClientBuilder::retry_for) is zero.
+    /// It fails at once with [`Error::Unavailable`] during an outage or a recovery pause, and with
+    /// [`Error::Held`] if it is shared and a writer is queued. If the holder seems to have died, it
+    /// waits for up to two ttls plus the lock delay, and then fails with [`Error::Held`].
+    /// [`timeout`](Acquire::timeout) changes these waits.
     ///
     /// ```no_run
     /// # async fn sync() {}
@@ -188,7 +187,7 @@ impl ClientBuilder {
 
     /// Sets how long an acquire is retried while it fails with [`Error::Unavailable`], even if its
     /// `wait` is shorter. Time in the queue does not count. Default: 10 s, or zero with a test
-    /// double.
+    /// double. It does not apply to [`Client::try_lock`].
     pub fn retry_for(mut self, duration: Duration) -> Self {
         self.retry_for = Some(duration);
         self

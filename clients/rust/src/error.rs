@@ -22,14 +22,15 @@ pub enum Error {
     /// The lease has ended, and does not protect the work.
     #[error(transparent)]
     Lost(#[from] Lost),
-    /// The sidecar or its backend could not serve the call, although the client
-    /// [retried](crate::ClientBuilder::retry_for) it.
+    /// The sidecar or its backend could not serve the call, despite any
+    /// [retries](crate::ClientBuilder::retry_for).
     #[error("{detail}")]
     #[non_exhaustive]
     Unavailable {
         /// One of the sidecar's error codes, or one that the client adds:
         ///
         /// - `no_sidecar`: the sidecar cannot be reached, has closed the connection, or is silent.
+        /// - `timed_out`: a try got no response within its [`timeout`](crate::Acquire::timeout).
         /// - `not_marked`: a job succeeded, but its mark is not confirmed, so it may run again.
         code: String,
         /// What went wrong.
@@ -56,6 +57,11 @@ impl Error {
             Self::Lost(_) => "lease_lost",
             Self::Unavailable { code, .. } | Self::Invalid { code, .. } => code,
         }
+    }
+
+    /// Returns whether this is a refusal which means that somebody else has taken on the work.
+    pub(crate) fn allows_skip(&self) -> bool {
+        matches!(self, Self::Held { reason, .. } if reason == "held" || reason == "min_hold")
     }
 
     pub(crate) fn invalid(code: &str, detail: impl Into<String>) -> Self {

@@ -125,14 +125,6 @@ impl<Op> Acquire<Op> {
         };
         self
     }
-
-    fn skip_busy_key(mut self) -> Self {
-        self.request.skip_if_held = true;
-        if self.request.wait == Wait::Unlimited {
-            self.request.wait = Wait::ForDeadHolder;
-        }
-        self
-    }
 }
 
 /// An operation that can be [nested](Acquire::reentrant): [`Lock`] or [`TryLock`].
@@ -187,6 +179,14 @@ impl IntoFuture for Acquire<Lock> {
 }
 
 impl Acquire<TryLock> {
+    /// Limits the whole call. Within the limit, the try waits out an outage, a queued writer and a
+    /// dead holder, but never a live holder. With zero, it sends one request, and waits only for
+    /// its response.
+    pub fn timeout(mut self, limit: Duration) -> Self {
+        self.request.timeout = Some(limit);
+        self
+    }
+
     /// Holds the key alongside other shared leases, and excludes only exclusive ones.
     pub fn shared(mut self) -> Self {
         self.request.is_shared = true;
@@ -205,11 +205,12 @@ impl IntoFuture for Acquire<TryLock> {
     type Output = Result<Option<Lease>, Error>;
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
-    fn into_future(self) -> Self::IntoFuture {
-        let call = self.skip_busy_key();
+    fn into_future(mut self) -> Self::IntoFuture {
+        self.request.is_try = true;
+        self.request.wait = Wait::For(Duration::ZERO);
         Box::pin(async move {
-            match acquire(&call.client, &call.request).await {
-                Err(Error::Held { .. }) => Ok(None),
+            match acquire(&self.client, &self.request).await {
+                Err(refusal) if refusal.allows_skip() => Ok(None),
                 result => result.map(Some),
             }
         })
@@ -236,8 +237,12 @@ impl Acquire<Once> {
     }
 
     /// Fails with [`Error::Held`] instead of waiting for another caller's run.
-    pub fn skip_if_held(self) -> Self {
-        self.skip_busy_key()
+    pub fn skip_if_held(mut self) -> Self {
+        self.request.skip_if_held = true;
+        if self.request.wait == Wait::Unlimited {
+            self.request.wait = Wait::ForDeadHolder;
+        }
+        self
     }
 
     /// Runs `work` under the lock unless the job is done, and marks the job if the work succeeds.

@@ -19,6 +19,8 @@ pub(crate) struct AcquireRequest {
     pub(crate) keys: Vec<String>,
     pub(crate) wait: Wait,
     pub(crate) skip_if_held: bool,
+    pub(crate) is_try: bool,
+    pub(crate) timeout: Option<Duration>,
     pub(crate) is_shared: bool,
     /// The lease that a re-entrant acquire may share.
     pub(crate) outer: Option<OuterLease>,
@@ -70,6 +72,7 @@ impl AcquireRequest {
             ("ttl", self.ttl),
             ("max_hold", self.max_hold),
             ("min_hold", self.min_hold),
+            ("timeout", self.timeout),
             ("keep", self.keep),
         ] {
             if let Some(duration) = duration.filter(|duration| *duration > MAX_DURATION) {

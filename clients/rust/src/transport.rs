@@ -44,7 +44,7 @@ pub(crate) enum Event {
     /// The caller waits at this position.
     Queued(u64),
     /// The caller still waits, but the backend calls for it fail for this reason.
-    Failing(String),
+    Failing(Error),
     Granted(Grant),
     /// The acquire has failed.
     Refused(Error),

@@ -7,8 +7,8 @@ import type { AcquireRequest } from "./request.js";
 import { sleep } from "./time.js";
 import type { Granted, Stream, Transport } from "./transport.js";
 
-const INITIAL_RETRY_DELAY_MS = 50;
-const MAX_RETRY_DELAY_MS = 1000;
+export const INITIAL_RETRY_DELAY_MS = 50;
+export const MAX_RETRY_DELAY_MS = 1000;
 
 /**
  * Returns a lease that is held. Otherwise it leaves no stream open, and rejects with one of the
@@ -24,21 +24,14 @@ export async function acquire(
   let delayMs = INITIAL_RETRY_DELAY_MS;
 
   while (true) {
-    request.signal?.throwIfAborted();
     const startedAt = performance.now();
     let stream: Stream | undefined;
 
     try {
-      if (transport.enclosingRuns) {
-        await transport.enclosingRuns.check(request);
-        request.signal?.throwIfAborted();
-      }
-      stream = transport.open(request);
-      return await receiveLease(stream, request);
+      return await attempt(transport, request, (opened) => {
+        stream = opened;
+      });
     } catch (error) {
-      // This leaves the queue, and releases a grant that raced with a cancellation
-      // (invariant: Cancellation).
-      stream?.close();
       if (!(error instanceof UnavailableError)) {
         throw error;
       }
@@ -62,6 +55,30 @@ export async function acquire(
     if (request.waitMs !== undefined) {
       request = { ...request, waitMs: Math.max(0, waitUntil - performance.now()) };
     }
+  }
+}
+
+/** Sends one request. Unless it returns a lease, it leaves no stream open. */
+export async function attempt(
+  transport: Transport,
+  request: AcquireRequest,
+  onOpen?: (stream: Stream) => void,
+): Promise<StreamLease> {
+  request.signal?.throwIfAborted();
+  if (transport.enclosingRuns) {
+    await transport.enclosingRuns.check(request);
+    request.signal?.throwIfAborted();
+  }
+
+  const stream = transport.open(request);
+  onOpen?.(stream);
+  try {
+    return await receiveLease(stream, request);
+  } catch (error) {
+    // This leaves the queue, and releases a grant that raced with a cancellation
+    // (invariant: Cancellation).
+    stream.close();
+    throw error;
   }
 }
 
@@ -91,7 +108,8 @@ async function receiveLease(stream: Stream, request: AcquireRequest): Promise<St
   return lease;
 }
 
-async function waitForGrant(stream: Stream, { keys, signal }: AcquireRequest): Promise<Granted> {
+async function waitForGrant(stream: Stream, request: AcquireRequest): Promise<Granted> {
+  const { keys, signal, isTry } = request;
   let isFailing = false;
   const wake = () => stream.onEvents();
   signal?.addEventListener("abort", wake);
@@ -103,9 +121,12 @@ async function waitForGrant(stream: Stream, { keys, signal }: AcquireRequest): P
       const event = stream.next();
       switch (event?.type) {
         case "waiting":
+          if (event.failure && isTry) {
+            throw event.failure;
+          }
           if (event.failure && !isFailing) {
             const message = `still waiting for ${keys.join(", ")}, but backend calls are failing`;
-            process.emitWarning(`${message}: ${event.failure}`, "PawlWarning");
+            process.emitWarning(`${message}: ${event.failure.message}`, "PawlWarning");
           }
           isFailing = event.failure !== undefined;
           break;

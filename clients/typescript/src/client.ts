@@ -1,7 +1,14 @@
 /** The client and its operations. */
 
 import { acquire } from "./acquire.js";
-import { AlreadyDoneError, HeldError, type Holder, LostError, UnavailableError } from "./errors.js";
+import {
+  AlreadyDoneError,
+  allowsSkip,
+  HeldError,
+  type Holder,
+  LostError,
+  UnavailableError,
+} from "./errors.js";
 import { HttpTransport } from "./http.js";
 import type { Lease, StreamLease, Work } from "./lease.js";
 import { checkCovers, enclose, findOuter, type Scope, warnIfWaitingFor } from "./nesting.js";
@@ -19,6 +26,7 @@ import { ScopedLease } from "./scoped-lease.js";
 import { MemorySidecar } from "./testing.js";
 import { sleep } from "./time.js";
 import type { Transport } from "./transport.js";
+import { tryAcquire } from "./try.js";
 
 const DEFAULT_URL = "http://127.0.0.1:4600";
 const DEFAULT_RETRY_FOR_MS = 10_000;
@@ -94,11 +102,13 @@ export class Client implements Disposable {
   }
 
   /**
-   * Returns the lease of a key, or `null` if somebody holds it. If the holder seems to have died,
-   * it waits for up to two ttls plus the policy's lock delay.
+   * Returns the lease of a key, or `null` if somebody holds it.
    *
-   * It blocks for that long during an outage or a recovery pause too. To fail at once, call
-   * {@link lock} with a `waitMs` of 0, on a client whose `retryForMs` is 0.
+   * It rejects at once during an outage or a recovery pause, and if it is `shared` and a writer is
+   * queued. If the holder seems to have died, it waits for up to two ttls plus the policy's lock
+   * delay. `timeoutMs` changes these waits.
+   *
+   * @throws {@link HeldError} if the key is busy, although nobody may be doing the work.
    */
   async tryLock(
     key: string | readonly string[],
@@ -107,7 +117,7 @@ export class Client implements Disposable {
     try {
       return await this.#acquire(buildRequest("tryLock", this.#policy, key, options));
     } catch (error) {
-      if (error instanceof HeldError) {
+      if (error instanceof HeldError && allowsSkip(error)) {
         return null;
       }
       throw error;
@@ -197,7 +207,9 @@ export class Client implements Disposable {
     if (outer) {
       warnIfWaitingFor(outer, request);
     }
-    return acquire(this.#transport, request, this.#retryForMs);
+    return request.isTry
+      ? tryAcquire(this.#transport, request)
+      : acquire(this.#transport, request, this.#retryForMs);
   }
 
   async #acquireScope(request: AcquireRequest): Promise<Scope> {

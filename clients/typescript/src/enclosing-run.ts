@@ -6,7 +6,7 @@ import { permitKey } from "./limits.js";
 import type { AcquireRequest } from "./request.js";
 import type { KeyState } from "./wire.js";
 
-type Inspect = (policy: string, key: string) => Promise<KeyState>;
+type Inspect = (policy: string, key: string, signal?: AbortSignal) => Promise<KeyState>;
 
 /** The leases of the `pawl run` commands that have started this process. */
 export class EnclosingRuns {
@@ -48,7 +48,7 @@ export class EnclosingRuns {
       return false;
     }
 
-    const { policy, holders } = await this.#inspect(request.policy, key);
+    const { policy, holders } = await this.#inspect(request.policy, key, request.signal);
     return holders.some(
       ({ fencingToken, mode }) =>
         !(request.shared && mode === "shared") &&

@@ -21,6 +21,7 @@ export type {
   LeadOptions,
   LeaseOptions,
   LockOptions,
+  ModeOptions,
   OnceOptions,
   PermitOptions,
   TryLockOptions,

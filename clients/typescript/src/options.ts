@@ -18,7 +18,7 @@ export interface ClientOptions {
   tokenFile?: string | undefined;
   /**
    * How long an acquire is retried during an outage, even if its `waitMs` is shorter. Default: 10 s,
-   * or 0 with a test double.
+   * or 0 with a test double. It does not apply to `tryLock`.
    */
   retryForMs?: number | undefined;
 }
@@ -53,14 +53,23 @@ export interface PermitOptions extends LeaseOptions {
   permits?: number | undefined;
 }
 
-/** The options of `tryLock`. */
-export interface TryLockOptions extends PermitOptions {
+/** The options that `lock` and `tryLock` have in common. */
+export interface ModeOptions extends PermitOptions {
   /** Lets other shared leases hold the key at the same time. */
   shared?: boolean | undefined;
 }
 
+/** The options of `tryLock`. */
+export interface TryLockOptions extends ModeOptions {
+  /**
+   * Limits the whole call. Within it, the try waits out an outage, a queued writer and a dead
+   * holder, but never a live holder. With 0, it sends one request, and waits only for its response.
+   */
+  timeoutMs?: number | undefined;
+}
+
 /** The options of `lock`. */
-export interface LockOptions extends TryLockOptions {
+export interface LockOptions extends ModeOptions {
   /** How long to wait for a busy key. Default: `Infinity`. */
   waitMs?: number | undefined;
 }

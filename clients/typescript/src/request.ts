@@ -2,7 +2,7 @@
 
 import { inspect, types } from "node:util";
 import { InvalidError } from "./errors.js";
-import type { OnceOptions, WithLockOptions } from "./options.js";
+import type { OnceOptions, TryLockOptions, WithLockOptions } from "./options.js";
 
 /** The longest duration that the API can express. */
 export const MAX_DURATION_MS = 99_999 * 3_600_000;
@@ -11,7 +11,7 @@ const LEASE_OPTIONS = ["policy", "owner", "ttlMs", "maxHoldMs", "minHoldMs", "ma
 const OPTIONS = {
   lock: [...LEASE_OPTIONS, "permits", "shared", "waitMs"],
   withLock: [...LEASE_OPTIONS, "permits", "shared", "waitMs", "reentrant"],
-  tryLock: [...LEASE_OPTIONS, "permits", "shared"],
+  tryLock: [...LEASE_OPTIONS, "permits", "shared", "timeoutMs"],
   once: [...LEASE_OPTIONS, "occurrence", "keepMs", "waitMs", "skipIfHeld"],
   lead: [...LEASE_OPTIONS, "permits", "onError"],
   holder: ["policy"],
@@ -20,10 +20,11 @@ const OPTIONS = {
 export type Operation = keyof typeof OPTIONS;
 
 /** A validated acquire. Its `waitMs` is absent only with `skipIfHeld`. */
-export interface AcquireRequest extends WithLockOptions, OnceOptions {
+export interface AcquireRequest extends WithLockOptions, TryLockOptions, OnceOptions {
   policy: string;
   keys: readonly [string, ...string[]];
   isOnce: boolean;
+  isTry: boolean;
   occurrence: string | undefined;
 }
 
@@ -32,7 +33,7 @@ export function buildRequest(
   operation: Operation,
   defaultPolicy: string,
   key: string | readonly string[],
-  options: WithLockOptions & OnceOptions,
+  options: WithLockOptions & TryLockOptions & OnceOptions,
 ): AcquireRequest {
   checkOptionNames(operation, options, OPTIONS[operation]);
   if (options.reentrant && options.permits !== undefined) {
@@ -40,7 +41,8 @@ export function buildRequest(
   }
 
   const isOnce = operation === "once";
-  const skipIfHeld = operation === "tryLock" || options.skipIfHeld;
+  const isTry = operation === "tryLock";
+  const { skipIfHeld } = options;
   const isList = Array.isArray(key) && !isOnce && operation !== "holder";
   const names: readonly unknown[] = isList ? key : [key];
   const [first, ...others] = new Set(names.map((name) => toText("a key", name, "invalid_key")));
@@ -52,6 +54,7 @@ export function buildRequest(
     policy: toText("policy", options.policy || defaultPolicy, "invalid_field"),
     keys: [first, ...others],
     isOnce,
+    isTry,
     skipIfHeld,
     shared: options.shared,
     reentrant: options.reentrant,
@@ -59,7 +62,8 @@ export function buildRequest(
     owner: options.owner,
     signal: options.signal,
     occurrence: toOccurrence(options.occurrence),
-    waitMs: toLimit("waitMs", options.waitMs) ?? (skipIfHeld ? undefined : Infinity),
+    waitMs: isTry ? 0 : (toLimit("waitMs", options.waitMs) ?? (skipIfHeld ? undefined : Infinity)),
+    timeoutMs: toDuration("timeoutMs", options.timeoutMs),
     ttlMs: toDuration("ttlMs", options.ttlMs),
     maxHoldMs: toDuration("maxHoldMs", options.maxHoldMs),
     minHoldMs: toDuration("minHoldMs", options.minHoldMs),

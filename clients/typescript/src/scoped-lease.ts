@@ -91,9 +91,12 @@ export class ScopedLease implements Lease {
       if (await inner.#waitUntil(() => inner.#hasTurn, request.waitMs ?? 0, request.signal)) {
         return inner;
       }
+
+      // A reader that finds readers at the front is only behind a writer that waits for them.
+      const [first = inner] = this.#inner;
       const keys = request.keys.join(", ");
-      const message = `the key ${keys} is held by another call inside the same outer lease`;
-      throw new HeldError(message, "held");
+      const message = `the key ${keys} is busy with another call inside the same outer lease`;
+      throw new HeldError(message, inner.#isShared && first.#isShared ? "reserved" : "held");
     } catch (error) {
       await inner.release().catch(() => {});
       throw error;

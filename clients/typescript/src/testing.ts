@@ -49,7 +49,7 @@ export class MemorySidecar {
     const claim = new Claim(null, [key], owner);
     const blocker = this.transport.findBlocker(claim);
     if (blocker) {
-      throw blocker.toError();
+      throw blocker.toError(claim);
     }
 
     this.transport.grant(claim);

@@ -27,7 +27,7 @@ export interface Ended {
 export interface Waiting {
   type: "waiting";
   /** Why the backend calls for the caller fail, if they do. */
-  failure: string | undefined;
+  failure: Error | undefined;
 }
 
 export type StreamEvent =

@@ -86,7 +86,7 @@ export function decodeEvent(
       case "queued":
         return { type: "waiting", failure: undefined };
       case "failing":
-        return { type: "waiting", failure: asString(JSON.parse(data).detail) };
+        return { type: "waiting", failure: decodeErrorEvent(data) };
       case "granted":
         return decodeGrant(JSON.parse(data));
       case "renewed":
@@ -99,7 +99,7 @@ export function decodeEvent(
       case "released":
         return RELEASED;
       case "failed":
-        return { type: "refused", error: decodeError(asNumber(JSON.parse(data).status), data) };
+        return { type: "refused", error: decodeErrorEvent(data) };
       default:
         return undefined;
     }
@@ -107,6 +107,10 @@ export function decodeEvent(
     // The parser's error would quote the data, which may contain the lease id.
     return disconnected(`malformed ${name} event`);
   }
+}
+
+function decodeErrorEvent(data: string): Error {
+  return decodeError(asNumber(JSON.parse(data).status), data);
 }
 
 function decodeGrant(grant: Fields): WireGrant {

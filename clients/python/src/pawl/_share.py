@@ -73,8 +73,13 @@ class Share[Driver]:
         outer._admit()
 
         if not await self._wait_until(io, lambda: self._has_turn, self.request.wait or 0):
+            # A reader that finds readers at the front is only behind a writer that waits for them.
+            is_behind_writer = self.request.shared and [*outer._inner, self][0].request.shared
             keys = ", ".join(self.keys)
-            raise Held(f"the key {keys} is held by another call inside the same outer lease")
+            raise Held(
+                f"the key {keys} is busy with another call inside the same outer lease",
+                "reserved" if is_behind_writer else "held",
+            )
         return True
 
     async def await_inner(self, io: Io) -> None:

@@ -175,6 +175,7 @@ impl Call {
                 let lock: Acquire<TryLock> = configure(client.try_lock_all(self.keys()), options)?;
                 let lock = set(lock, flag("shared"), |lock, ()| lock.shared());
                 let lock = set(lock, permits, Acquire::<TryLock>::permits);
+                let lock = set(lock, duration(&options["timeoutMs"])?, Acquire::timeout);
                 let lock = set(lock, outer.as_ref(), Acquire::reentrant);
                 Ok(lock.await?.map_or(json!({}), |lease| self.adopt(&lease)))
             }

@@ -105,9 +105,10 @@ fn encode_duration(duration: Duration) -> Value {
 /// Decodes a message of the stream for `keys`. Returns `None` for an unknown event.
 pub(super) fn decode_event(message: &SseMessage, keys: &[String], clock: Clock) -> Option<Event> {
     let data: Value = serde_json::from_slice(&message.data).unwrap_or_default();
+    let error = || decode_status(&data).map(|status| decode_error(status, &message.data, keys));
     let event = match message.name.as_str() {
         "queued" => return data["position"].as_u64().map(Event::Queued),
-        "failing" => return Some(Event::Failing(data["detail"].as_str()?.to_owned())),
+        "failing" => return error().map(Event::Failing),
         "granted" => decode_grant(&data, keys, clock).map(Event::Granted),
         "renewed" | "uncertain" => decode_deadline(&data, clock).map(Event::Extended),
         "lost" => data["reason"].as_str().map(|reason| {
@@ -117,8 +118,7 @@ pub(super) fn decode_event(message: &SseMessage, keys: &[String], clock: Clock) 
             Event::Ended(Lost::new(keys, reason, detail))
         }),
         "released" => Some(Event::Ended(Lost::released(keys))),
-        "failed" => decode_status(&data)
-            .map(|status| Event::Refused(decode_error(status, &message.data, keys))),
+        "failed" => error().map(Event::Refused),
         _ => return None,
     };
 

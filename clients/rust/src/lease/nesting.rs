@@ -94,7 +94,7 @@ impl OuterLease {
             Wait::ForDeadHolder => clock.timeout_at(clock.now(), turn).await,
         };
 
-        result.ok_or_else(|| held_by_sibling(request))??;
+        result.ok_or_else(|| lease.0.node.refusal(request))??;
         Ok(Some(lease))
     }
 
@@ -221,6 +221,24 @@ impl Node {
         }
         false
     }
+
+    /// Returns the error of an inner node that has not got its turn.
+    fn refusal(&self, request: &AcquireRequest) -> Error {
+        // A reader that finds readers at the front is only behind a writer that waits for them.
+        let has_readers = |outer: &Arc<Self>| {
+            let state = outer.state.lock();
+            state.inner.front().is_some_and(|first| first.is_shared)
+        };
+        let is_behind_writer = self.is_shared && self.outer.as_ref().is_some_and(has_readers);
+
+        let keys = request.keys.join(", ");
+        Error::Held {
+            reason: if is_behind_writer { "reserved" } else { "held" }.to_owned(),
+            holder: None,
+            detail: format!("the key {keys} is busy with another call inside the same outer lease"),
+            retry_after: None,
+        }
+    }
 }
 
 impl NodeState {
@@ -270,14 +288,4 @@ fn check_covers(shared: &Shared, outer: &Node, request: &AcquireRequest) -> Resu
         return Ok(());
     };
     Err(Error::invalid("nested_lock", detail))
-}
-
-fn held_by_sibling(request: &AcquireRequest) -> Error {
-    let keys = request.keys.join(", ");
-    Error::Held {
-        reason: "held".to_owned(),
-        holder: None,
-        detail: format!("the key {keys} is held by another call inside the same outer lease"),
-        retry_after: None,
-    }
 }

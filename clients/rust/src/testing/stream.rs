@@ -39,9 +39,9 @@ impl MemoryStream {
     pub(super) fn open(sidecar: MemorySidecar, request: &AcquireRequest) -> Self {
         let now = MemorySidecar::CLOCK.now();
         let until = match request.wait {
-            _ if request.skip_if_held => Some(now),
             Wait::For(limit) => Some(now + limit),
-            Wait::Unlimited | Wait::ForDeadHolder => None,
+            Wait::ForDeadHolder => Some(now),
+            Wait::Unlimited => None,
         };
         let phase = Phase::Waiting {
             until,

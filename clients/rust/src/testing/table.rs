@@ -118,11 +118,17 @@ impl LockTable {
             return Admission::Refused(Error::invalid("already_done", "the job is already done"));
         }
 
-        if let Some(blocker) = self.blockers(id, request, keys).next() {
-            let blockers = self.blockers(id, request, keys);
-            let ahead = blockers.filter(|other| other.stage == Stage::Waiting);
+        // A holder is a better reason than a waiter.
+        let is_waiting = |claim: &&Claim| claim.stage == Stage::Waiting;
+        if let Some(blocker) = self.blockers(id, request, keys).min_by_key(is_waiting) {
+            let error = blocker.held_error(request);
+            if request.skip_if_held && error.allows_skip() {
+                return Admission::Refused(error);
+            }
+
+            let ahead = self.blockers(id, request, keys).filter(is_waiting);
             return Admission::Busy {
-                error: blocker.held_error(),
+                error,
                 position: ahead.count() as u64 + 1,
                 ends_at: self.claims.values().filter_map(Claim::ends_at).min(),
             };
@@ -193,7 +199,7 @@ impl LockTable {
         };
         self.select_permits();
         if let Some(blocker) = self.blockers(ClaimId::MAX, &request, &request.keys).next() {
-            return Err(blocker.held_error());
+            return Err(blocker.held_error(&request));
         }
 
         self.insert(request, Stage::Foreign);
@@ -353,9 +359,19 @@ impl Claim {
         }
     }
 
-    fn held_error(&self) -> Error {
-        let holder = self.holder();
+    /// Returns the error of a request that this claim blocks.
+    fn held_error(&self, blocked: &AcquireRequest) -> Error {
         let keys = self.keys.join(", ");
+        if blocked.is_shared && self.stage == Stage::Waiting {
+            return Error::Held {
+                reason: "reserved".to_owned(),
+                detail: format!("the key {keys} is reserved for an earlier waiter"),
+                holder: None,
+                retry_after: None,
+            };
+        }
+
+        let holder = self.holder();
         let is_min_hold = matches!(self.stage, Stage::MinHold { .. });
 
         Error::Held {

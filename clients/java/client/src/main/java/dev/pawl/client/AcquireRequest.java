@@ -7,7 +7,13 @@ import java.util.List;
 import java.util.Optional;
 
 /** An acquire. It validates only what would not reach the sidecar intact. */
-record AcquireRequest(String policy, List<String> keys, LockOptions options, boolean isOnce) {
+record AcquireRequest(String policy, List<String> keys, LockOptions options, Kind kind) {
+  enum Kind {
+    LOCK,
+    TRY,
+    ONCE
+  }
+
   AcquireRequest {
     keys = List.copyOf(keys).stream().distinct().toList();
     if (keys.isEmpty()) {
@@ -27,6 +33,14 @@ record AcquireRequest(String policy, List<String> keys, LockOptions options, boo
     return permit == 0 ? key : key + "~" + permit;
   }
 
+  boolean isOnce() {
+    return kind == Kind.ONCE;
+  }
+
+  boolean isTry() {
+    return kind == Kind.TRY;
+  }
+
   boolean isShared() {
     return options.isSet(Option.SHARED);
   }
@@ -34,7 +48,8 @@ record AcquireRequest(String policy, List<String> keys, LockOptions options, boo
   /** Returns the wait, or nothing if the sidecar chooses it. {@link Durations#MAX} is unlimited. */
   Optional<Duration> waitLimit() {
     Optional<Duration> wait = options.get(Option.WAIT);
-    return options.isSet(Option.SKIP_IF_HELD) ? wait : Optional.of(wait.orElse(Durations.MAX));
+    Duration otherwise = isTry() ? Duration.ZERO : Durations.MAX;
+    return options.isSet(Option.SKIP_IF_HELD) ? wait : Optional.of(wait.orElse(otherwise));
   }
 
   /** Returns the request for a retry, which waits only for the rest of a limited wait. */
@@ -44,11 +59,11 @@ record AcquireRequest(String policy, List<String> keys, LockOptions options, boo
   }
 
   AcquireRequest withPolicy(String other) {
-    return new AcquireRequest(other, keys, options, isOnce);
+    return new AcquireRequest(other, keys, options, kind);
   }
 
   AcquireRequest withOptions(LockOptions other) {
-    return new AcquireRequest(policy, keys, other, isOnce);
+    return new AcquireRequest(policy, keys, other, kind);
   }
 
   String describeKeys() {

@@ -13,8 +13,8 @@ final class Acquirer {
   /** The sidecar writes to a waiting stream at least every 4 s, unless it is stalled. */
   private static final Duration MAX_SILENCE = Duration.ofSeconds(20);
 
-  private static final Duration INITIAL_RETRY_DELAY = Duration.ofMillis(50);
-  private static final Duration MAX_RETRY_DELAY = Duration.ofSeconds(1);
+  static final Duration INITIAL_RETRY_DELAY = Duration.ofMillis(50);
+  static final Duration MAX_RETRY_DELAY = Duration.ofSeconds(1);
 
   private final Transport transport;
   private final Duration retryFor;
@@ -48,22 +48,31 @@ final class Acquirer {
     LockOptions options = request.options();
     Duration ttl = options.get(Option.PREFERRED_TTL).orElse(Duration.ZERO);
     if (ttl.isZero() || options.get(Option.TTL).isPresent()) {
-      return acquireWithRetries(request);
+      return acquireLease(request);
     }
 
     try {
-      return acquireWithRetries(request.withOptions(options.withTtl(ttl)));
+      return acquireLease(request.withOptions(options.withTtl(ttl)));
     } catch (InvalidException error) {
       if (!error.field().equals(Optional.of("ttl")) || error.max().isEmpty()) {
         throw error;
       }
-      return acquireWithRetries(request.withOptions(options.withTtl(error.max().orElseThrow())));
+      return acquireLease(request.withOptions(options.withTtl(error.max().orElseThrow())));
     }
+  }
+
+  private Optional<LeaseState> acquireLease(AcquireRequest request) throws InterruptedException {
+    if (request.isTry()) {
+      var call = new Try(transport, request.options().get(Option.TIMEOUT));
+      return Optional.of(call.acquire(request));
+    }
+    return acquireWithRetries(request);
   }
 
   private Optional<LeaseState> acquireWithRetries(AcquireRequest original)
       throws InterruptedException {
     Moment waitUntil = Moment.after(original.waitLimit().orElse(Duration.ZERO));
+    Moment never = Moment.after(Durations.MAX);
     AcquireRequest request = original;
     Moment giveUpAt = null;
     Duration delay = INITIAL_RETRY_DELAY;
@@ -72,8 +81,8 @@ final class Acquirer {
       Moment startedAt = Moment.now();
       LeaseStream stream = transport.newStream(request);
       try {
-        transport.checkEnclosingRuns(request);
-        return attempt(request, stream);
+        transport.checkEnclosingRuns(request, never);
+        return attempt(request, stream, never);
       } catch (UnavailableException error) {
         // Time in the queue is not part of an outage, so a caller that has waited for hours still
         // survives a restart of the sidecar.
@@ -96,7 +105,7 @@ final class Acquirer {
   }
 
   /** Makes one attempt. Unless it returns a lease, it leaves no stream open. */
-  private static Optional<LeaseState> attempt(AcquireRequest request, LeaseStream stream)
+  static Optional<LeaseState> attempt(AcquireRequest request, LeaseStream stream, Moment giveUpAt)
       throws InterruptedException {
     if (Thread.interrupted()) {
       throw new InterruptedException();
@@ -106,8 +115,8 @@ final class Acquirer {
     Optional<InvalidException> marginError;
     boolean isStarted = false;
     try {
-      stream.open(lease::onEvent);
-      Event outcome = awaitOutcome(lease.outcome(), stream);
+      stream.open(lease::onEvent, giveUpAt);
+      Event outcome = awaitOutcome(lease.outcome(), stream, giveUpAt);
       if (outcome instanceof Event.AlreadyDone) {
         return Optional.empty();
       }
@@ -136,11 +145,12 @@ final class Acquirer {
     return Optional.of(lease);
   }
 
-  private static Event awaitOutcome(CompletableFuture<Event> outcome, LeaseStream stream)
+  private static Event awaitOutcome(
+      CompletableFuture<Event> outcome, LeaseStream stream, Moment giveUpAt)
       throws InterruptedException {
     while (true) {
       Moment lastReceived = stream.lastReceived();
-      if (!Threads.await(outcome, lastReceived.plus(MAX_SILENCE).remaining())) {
+      if (!Threads.await(outcome, giveUpAt.limit(lastReceived.plus(MAX_SILENCE).remaining()))) {
         // It may be this process that was paused.
         stream.poll();
       }
@@ -148,6 +158,9 @@ final class Acquirer {
         return outcome.join();
       }
 
+      if (giveUpAt.hasPassed()) {
+        throw UnavailableException.noSidecar("the request timed out");
+      }
       if (stream.lastReceived().equals(lastReceived)) {
         throw UnavailableException.noSidecar(
             "the sidecar has sent nothing for " + MAX_SILENCE.toSeconds() + " s");

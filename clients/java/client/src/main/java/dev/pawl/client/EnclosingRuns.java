@@ -7,7 +7,7 @@ import com.google.gson.JsonObject;
 import java.net.URLDecoder;
 import java.util.List;
 import java.util.Optional;
-import java.util.function.BiFunction;
+import java.util.function.Function;
 import java.util.regex.Pattern;
 import java.util.stream.IntStream;
 import java.util.stream.StreamSupport;
@@ -22,11 +22,8 @@ final class EnclosingRuns {
   private record RunLease(String policy, String key, String token) {}
 
   private final List<RunLease> leases;
-  private final BiFunction<String, String, JsonObject> inspect;
 
-  /** {@code inspect} returns the state of a policy's key. */
-  EnclosingRuns(String variable, BiFunction<String, String, JsonObject> inspect) {
-    this.inspect = inspect;
+  EnclosingRuns(String variable) {
     this.leases =
         ENTRY
             .matcher(variable)
@@ -39,8 +36,11 @@ final class EnclosingRuns {
             .toList();
   }
 
-  /** Fails if runs hold a key of the request, or all of its permits. */
-  void check(AcquireRequest request) {
+  /**
+   * Fails if runs hold a key of the request, or all of its permits. {@code inspect} returns the
+   * state of a key.
+   */
+  void check(AcquireRequest request, Function<String, JsonObject> inspect) {
     if (leases.isEmpty()) {
       return;
     }
@@ -48,7 +48,7 @@ final class EnclosingRuns {
     int permits = Math.max(1, request.options().get(Option.PERMITS).orElse(1));
     for (String key : request.keys()) {
       if (IntStream.range(0, permits)
-          .allMatch(permit -> holds(AcquireRequest.permitKey(key, permit), request))) {
+          .allMatch(permit -> holds(AcquireRequest.permitKey(key, permit), request, inspect))) {
         throw InvalidException.nested(
             "the key "
                 + key
@@ -59,12 +59,12 @@ final class EnclosingRuns {
   }
 
   /** Asks the sidecar, because the variable can outlive its lease, as in a daemon. */
-  private boolean holds(String key, AcquireRequest request) {
+  private boolean holds(String key, AcquireRequest request, Function<String, JsonObject> inspect) {
     if (leases.stream().noneMatch(lease -> lease.key().equals(key))) {
       return false;
     }
 
-    JsonObject state = inspect.apply(request.policy(), key);
+    JsonObject state = inspect.apply(key);
     String policy = Wire.text(state, "policy").orElse("");
     return state.get("holders") instanceof JsonArray holders
         && StreamSupport.stream(holders.spliterator(), false)

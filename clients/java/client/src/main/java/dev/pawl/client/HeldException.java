@@ -26,4 +26,9 @@ public final class HeldException extends PawlException {
   public Optional<Holder> holder() {
     return Optional.ofNullable(holder);
   }
+
+  /** Returns whether this refusal means that somebody else has taken on the work. */
+  boolean allowsSkip() {
+    return reason.equals("held") || reason.equals("min_hold");
+  }
 }

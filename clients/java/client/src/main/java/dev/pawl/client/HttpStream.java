@@ -34,9 +34,10 @@ final class HttpStream implements LeaseStream, Exchange.StreamReader {
   }
 
   @Override
-  public void open(Consumer<Event> eventListener) {
+  public void open(Consumer<Event> eventListener, Moment giveUpAt) {
     listener = eventListener;
-    transport.openStream(exchange, Wire.acquirePath(request), Wire.acquireBody(request).toString());
+    String body = Wire.acquireBody(request).toString();
+    transport.openStream(exchange, Wire.acquirePath(request), body, giveUpAt);
   }
 
   @Override
@@ -137,6 +138,8 @@ final class HttpStream implements LeaseStream, Exchange.StreamReader {
       isEnding = true;
     } else if (name.equals("queued")) {
       isFailing = false;
+    } else if (name.equals("failing") && request.isTry()) {
+      Wire.decodeEvent("failed", data).ifPresent(listener);
     } else if (name.equals("failing") && !isFailing) {
       isFailing = true;
       warnOfFailure(Wire.text(data, "detail").orElse("the sidecar gave no reason"));

@@ -38,7 +38,7 @@ final class HttpTransport implements Transport {
     this.host = address instanceof InetSocketAddress ? URI.create(url).getAuthority() : "localhost";
     this.tokenFile = tokenFile;
     this.pool = new ConnectionPool(address);
-    this.runs = new EnclosingRuns(System.getenv().getOrDefault("PAWL_HELD", ""), this::inspect);
+    this.runs = new EnclosingRuns(System.getenv().getOrDefault("PAWL_HELD", ""));
   }
 
   @Override
@@ -48,7 +48,7 @@ final class HttpTransport implements Transport {
 
   @Override
   public Optional<Holder> holder(String policy, String key) {
-    JsonObject state = inspect(policy, key);
+    JsonObject state = inspect(policy, key, INSPECT_TIMEOUT);
     return Wire.text(state, "held").filter("true"::equals).map(held -> Wire.decodeHolder(state));
   }
 
@@ -58,8 +58,8 @@ final class HttpTransport implements Transport {
   }
 
   @Override
-  public void checkEnclosingRuns(AcquireRequest request) {
-    runs.check(request);
+  public void checkEnclosingRuns(AcquireRequest request, Moment giveUpAt) {
+    runs.check(request, key -> inspect(request.policy(), key, giveUpAt.limit(INSPECT_TIMEOUT)));
   }
 
   @Override
@@ -73,9 +73,9 @@ final class HttpTransport implements Transport {
   }
 
   /** Sends a request for an event stream. */
-  void openStream(Exchange exchange, String path, String body) {
+  void openStream(Exchange exchange, String path, String body, Moment giveUpAt) {
     byte[] request = format("POST " + path, "Accept: text/event-stream\r\n", body);
-    exchange.send(pool, request, Moment.after(SEND_TIMEOUT));
+    exchange.send(pool, request, Moment.after(giveUpAt.limit(SEND_TIMEOUT)));
   }
 
   /** Sends a request, and returns the body of its response. An interrupt does not end the call. */
@@ -112,9 +112,9 @@ final class HttpTransport implements Transport {
   }
 
   /** Returns what the sidecar knows of a key. */
-  private JsonObject inspect(String policy, String key) {
+  private JsonObject inspect(String policy, String key, Duration timeout) {
     String path = "/v1/locks/" + Wire.encode(policy) + "/" + Wire.encode(key);
-    JsonObject state = call("GET " + path, "", 200, INSPECT_TIMEOUT);
+    JsonObject state = call("GET " + path, "", 200, timeout);
     if (!state.has("held")) {
       throw UnavailableException.noSidecar("the response of " + url + " is not the state of a key");
     }

@@ -9,8 +9,11 @@ import java.util.function.Consumer;
  * with one of the four errors.
  */
 interface LeaseStream {
-  /** Sends the acquire. The listener may be called on any thread, and must not block. */
-  void open(Consumer<Event> listener);
+  /**
+   * Sends the acquire, unless that takes until {@code giveUpAt}. The listener may be called on any
+   * thread, and must not block.
+   */
+  void open(Consumer<Event> listener, Moment giveUpAt);
 
   /** Returns when the sidecar last sent anything, or else when the stream was created. */
   Moment lastReceived();

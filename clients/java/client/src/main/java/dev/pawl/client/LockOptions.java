@@ -116,6 +116,18 @@ public final class LockOptions {
   }
 
   /**
+   * Limits the whole call of {@code tryLock}. Within the limit, the try waits out an outage, a
+   * queued writer and a dead holder, but never a live holder. With zero, it sends one request, and
+   * waits only for its response.
+   *
+   * @param timeout the limit; for the default, see {@link PawlClient#tryLock(String)}
+   * @return the new options
+   */
+  public LockOptions withTimeout(Duration timeout) {
+    return withDuration(Option.TIMEOUT, timeout);
+  }
+
+  /**
    * Lets {@code lock} or {@code tryLock} hold the key beside other shared leases.
    *
    * @param shared whether the lease is shared; by default, it is exclusive

@@ -26,6 +26,11 @@ record Moment(long nanos) {
     return Durations.max(since(now()), Duration.ZERO);
   }
 
+  /** Shortens a timeout that would end after this moment. */
+  Duration limit(Duration timeout) {
+    return Durations.min(timeout, remaining());
+  }
+
   boolean hasPassed() {
     return remaining().isZero();
   }

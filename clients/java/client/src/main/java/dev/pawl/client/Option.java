@@ -13,6 +13,7 @@ final class Option<T> {
   static final Option<Duration> MIN_HOLD = new Option<>("minHold", Duration.class);
   static final Option<Duration> MARGIN = new Option<>("margin", Duration.class);
   static final Option<Duration> WAIT = new Option<>("wait", Duration.class);
+  static final Option<Duration> TIMEOUT = new Option<>("timeout", Duration.class);
   static final Option<Boolean> SHARED = new Option<>("shared", Boolean.class);
   static final Option<Boolean> REENTRANT = new Option<>("reentrant", Boolean.class);
   static final Option<Integer> PERMITS = new Option<>("permits", Integer.class);

@@ -4,6 +4,7 @@ import static java.lang.System.Logger.Level.WARNING;
 import static java.util.Objects.requireNonNull;
 import static java.util.Objects.requireNonNullElse;
 
+import dev.pawl.client.AcquireRequest.Kind;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.Collection;
@@ -26,7 +27,7 @@ import java.util.Optional;
  * <p>Besides the errors that it names, each operation can throw:
  *
  * <ul>
- *   <li>{@link UnavailableException}, after it has been {@linkplain Builder#retryFor retried},
+ *   <li>{@link UnavailableException}, after any {@linkplain Builder#retryFor retries},
  *   <li>{@link InvalidException}, if a key, an option or a setting is wrong,
  *   <li>{@link LostException}, if the grant was already lost when it arrived.
  * </ul>
@@ -110,7 +111,7 @@ public final class PawlClient implements AutoCloseable {
    */
   public Lease lock(Collection<String> keys, LockOptions options) throws InterruptedException {
     options.requireOnly("lock", Option.WAIT, Option.SHARED, Option.REENTRANT, Option.PERMITS);
-    return acquire(keys, options);
+    return acquire(keys, options, Kind.LOCK);
   }
 
   /**
@@ -156,15 +157,15 @@ public final class PawlClient implements AutoCloseable {
   }
 
   /**
-   * Acquires a key unless somebody holds it. If the holder seems to have died, this waits for up to
-   * two ttls plus the policy's lock delay.
+   * Acquires a key unless somebody holds it.
    *
-   * <p>It blocks for that long during an outage or a recovery pause too. To fail at once, call
-   * {@link #lock(String, Duration)} with a wait of zero, on a client whose {@link Builder#retryFor}
-   * is zero.
+   * <p>It fails at once during an outage or a recovery pause, and if it is shared and a writer is
+   * queued. If the holder seems to have died, it waits for up to two ttls plus the policy's lock
+   * delay. A {@linkplain LockOptions#withTimeout timeout} changes these waits.
    *
    * @param key the key to lock
    * @return the lease, which the caller must close, or nothing if the key is held
+   * @throws HeldException if the key is busy, although nobody may be doing the work
    * @throws InterruptedException if the thread is interrupted before the grant
    */
   public Optional<Lease> tryLock(String key) throws InterruptedException {
@@ -175,8 +176,8 @@ public final class PawlClient implements AutoCloseable {
    * Does the same as {@link #tryLock(String)}, with options.
    *
    * @param key the key to lock
-   * @param options the options of the lease, and {@code shared}, {@code reentrant} and {@code
-   *     permits}
+   * @param options the options of the lease, and {@code timeout}, {@code shared}, {@code reentrant}
+   *     and {@code permits}
    * @return the lease, which the caller must close, or nothing if the key is held
    * @throws InterruptedException if the thread is interrupted before the grant
    */
@@ -188,16 +189,20 @@ public final class PawlClient implements AutoCloseable {
    * Does the same as {@link #tryLock(String)} for several keys, and acquires all or none.
    *
    * @param keys the keys to lock
-   * @param options the options of the lease, and {@code shared} and {@code reentrant}
+   * @param options the options of the lease, and {@code timeout}, {@code shared} and {@code
+   *     reentrant}
    * @return one lease for all keys, which the caller must close, or nothing if a key is held
    * @throws InterruptedException if the thread is interrupted before the grant
    */
   public Optional<Lease> tryLock(Collection<String> keys, LockOptions options)
       throws InterruptedException {
-    options.requireOnly("tryLock", Option.SHARED, Option.REENTRANT, Option.PERMITS);
+    options.requireOnly("tryLock", Option.TIMEOUT, Option.SHARED, Option.REENTRANT, Option.PERMITS);
     try {
-      return Optional.of(acquire(keys, options.withSkipIfHeld(true)));
-    } catch (HeldException held) {
+      return Optional.of(acquire(keys, options, Kind.TRY));
+    } catch (HeldException refusal) {
+      if (!refusal.allowsSkip()) {
+        throw refusal;
+      }
       return Optional.empty();
     }
   }
@@ -315,7 +320,7 @@ public final class PawlClient implements AutoCloseable {
    */
   public Optional<JobRun> startOnce(String key, LockOptions options) throws InterruptedException {
     options.requireOnly("once", Option.WAIT, Option.OCCURRENCE, Option.KEEP, Option.SKIP_IF_HELD);
-    var request = new AcquireRequest(policyOf(options), List.of(key), options, true);
+    var request = new AcquireRequest(policyOf(options), List.of(key), options, Kind.ONCE);
     return acquirer.acquire(request).map(JobRun::new);
   }
 
@@ -429,8 +434,9 @@ public final class PawlClient implements AutoCloseable {
     return "PawlClient[" + transport + ", policy=" + policy + "]";
   }
 
-  private Lease acquire(Collection<String> keys, LockOptions options) throws InterruptedException {
-    var request = new AcquireRequest(policyOf(options), List.copyOf(keys), options, false);
+  private Lease acquire(Collection<String> keys, LockOptions options, Kind kind)
+      throws InterruptedException {
+    var request = new AcquireRequest(policyOf(options), List.copyOf(keys), options, kind);
     return new Lease(acquirer.acquire(request).orElseThrow());
   }
 
@@ -458,7 +464,7 @@ public final class PawlClient implements AutoCloseable {
   private Lease campaign(String key, LockOptions options) throws InterruptedException {
     while (true) {
       try {
-        return acquire(List.of(key), options);
+        return acquire(List.of(key), options, Kind.LOCK);
       } catch (LostException | UnavailableException error) {
         pauseCampaign(key, error);
       }
@@ -538,7 +544,7 @@ public final class PawlClient implements AutoCloseable {
 
     /**
      * Sets how long an acquire is retried while the sidecar or its backend is unavailable, even if
-     * its wait is shorter.
+     * its wait is shorter. It does not apply to {@code tryLock}.
      *
      * @param retryFor the time from the first failure; by default 10 s, or zero with a test double
      * @return this builder

@@ -13,7 +13,7 @@ interface Transport {
   Object identity();
 
   /** Fails if a {@code pawl run} that has started this process holds a key of the request. */
-  default void checkEnclosingRuns(AcquireRequest request) {}
+  default void checkEnclosingRuns(AcquireRequest request, Moment giveUpAt) {}
 
   default void closeIdleConnections() {}
 }

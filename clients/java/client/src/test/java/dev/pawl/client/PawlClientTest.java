@@ -4,6 +4,7 @@ import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import com.google.gson.JsonObject;
+import dev.pawl.client.AcquireRequest.Kind;
 import java.net.InetSocketAddress;
 import java.time.Duration;
 import java.time.Instant;
@@ -131,7 +132,7 @@ class PawlClientTest {
   @Test
   void theLongestDurationMeansAnUnlimitedWait() {
     LockOptions options = DEFAULTS.withWait(ChronoUnit.FOREVER.getDuration());
-    var request = new AcquireRequest("-", List.of("k"), options, false);
+    var request = new AcquireRequest("-", List.of("k"), options, Kind.LOCK);
 
     JsonObject retry = Wire.acquireBody(request.withRestOfWait(Duration.ofDays(1)));
     assertThat(retry.get("wait").getAsString()).isEqualTo("unlimited");
@@ -154,7 +155,7 @@ class PawlClientTest {
             .withMaxHold(Duration.ofSeconds(30))
             .withMargin(Duration.ofSeconds(29));
     var transport = new MemoryTransport();
-    var request = new AcquireRequest("-", List.of("k"), options, false);
+    var request = new AcquireRequest("-", List.of("k"), options, Kind.LOCK);
     LeaseState lease =
         new Acquirer(transport, Duration.ZERO).acquire(request).orElseThrow().state();
 
@@ -165,8 +166,8 @@ class PawlClientTest {
           isStalled.countDown();
           Threads.sleepUninterruptibly(Duration.ofSeconds(2));
         };
-    var other = new AcquireRequest("-", List.of("other"), DEFAULTS, false);
-    new Thread(() -> transport.newStream(other).open(stall)).start();
+    var other = new AcquireRequest("-", List.of("other"), DEFAULTS, Kind.LOCK);
+    new Thread(() -> transport.newStream(other).open(stall, Moment.after(Durations.MAX))).start();
     isStalled.await();
 
     assertThat(lease.isHeld()).isFalse();

@@ -72,6 +72,7 @@ final class Protocol {
             case "reentrant" -> options.withReentrant(value.getAsBoolean());
             case "permits" -> options.withPermits(value.getAsInt());
             case "occurrence" -> options.withOccurrence(value.getAsString());
+            case "timeoutMs" -> options.withTimeout(duration(value));
             case "keepMs" -> options.withKeep(duration(value));
             case "skipIfHeld" -> options.withSkipIfHeld(value.getAsBoolean());
             default -> throw new UnsupportedOperationException(option.getKey());

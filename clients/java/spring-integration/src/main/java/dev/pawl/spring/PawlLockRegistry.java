@@ -32,8 +32,8 @@ import org.springframework.integration.support.locks.LockRegistry;
  * again that it has lost. The last unlock of a lost lock throws a {@link
  * ConcurrentModificationException}.
  *
- * <p>During an outage or a recovery pause, even {@link Lock#tryLock()} blocks for the client's
- * {@link PawlClient.Builder#retryFor retryFor}, which is 10 s by default.
+ * <p>{@link Lock#tryLock()} sends one request, so it fails at once during an outage or a recovery
+ * pause. All waits are retried for the client's {@link PawlClient.Builder#retryFor retryFor}.
  *
  * <p>A {@link Lock} has no loss signal. Unless the options have a ttl, it is therefore one minute,
  * or the policy's {@code lease.maxTtl} if that is less. For the signal and the fencing token, ask
@@ -166,12 +166,14 @@ public final class PawlLockRegistry implements LockRegistry<Lock> {
 
       try {
         if (entry == null) {
-          entries.put(owner, new Entry(client.lock(key, options.withWait(wait)), 1));
-        } else {
-          // Spring's leader election enters its lock again to find out whether it still leads.
-          entry.lease.check();
-          entries.put(owner, new Entry(entry.lease, entry.depth + 1));
+          Optional<Lease> lease = acquireLease(wait);
+          lease.ifPresent(granted -> entries.put(owner, new Entry(granted, 1)));
+          return lease.isPresent();
         }
+
+        // Spring's leader election enters its lock again to find out whether it still leads.
+        entry.lease.check();
+        entries.put(owner, new Entry(entry.lease, entry.depth + 1));
         return true;
       } catch (PawlException error) {
         // A caller without a limit ignores the result, so it must never get false.
@@ -181,6 +183,13 @@ public final class PawlLockRegistry implements LockRegistry<Lock> {
         throw new CannotAcquireLockException(
             "cannot lock " + key + ": " + error.getMessage(), error);
       }
+    }
+
+    private Optional<Lease> acquireLease(Duration wait) throws InterruptedException {
+      // The contract of Lock does not let a try wait, not even for a dead holder.
+      return wait.isZero()
+          ? client.tryLock(key, options.withTimeout(Duration.ZERO))
+          : Optional.of(client.lock(key, options.withWait(wait)));
     }
 
     private boolean acquireUninterruptibly(Duration wait) {

@@ -14,6 +14,7 @@ import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.locks.Lock;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
+import org.junit.jupiter.api.Timeout;
 import org.springframework.dao.CannotAcquireLockException;
 import org.springframework.integration.leader.DefaultCandidate;
 import org.springframework.integration.support.leader.LockRegistryLeaderInitiator;
@@ -90,6 +91,16 @@ class PawlLockRegistryTest {
 
     sidecar.fail();
     assertThatThrownBy(lock::tryLock).isInstanceOf(CannotAcquireLockException.class);
+  }
+
+  @Test
+  @Timeout(30)
+  void aTryDoesNotWaitOutAnOutage() {
+    var patient = PawlClient.builder().sidecar(sidecar).retryFor(Duration.ofHours(1)).build();
+    sidecar.fail();
+
+    assertThatThrownBy(new PawlLockRegistry(patient, "orders").obtain("k")::tryLock)
+        .isInstanceOf(CannotAcquireLockException.class);
   }
 
   @Test
