@@ -9,15 +9,12 @@ pub mod readme;
 pub mod schema;
 pub mod values;
 
+pub use pawl_fixtures::programs::repo_root;
+
 use std::path::{Path, PathBuf};
 
 /// The names of all charts in the repository.
 pub const ALL_CHARTS: [&str; 2] = ["pawl", "pawl-demo"];
-
-/// Returns the root directory of the repository.
-pub fn repo_root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).join("..")
-}
 
 /// Returns the directory of the named chart.
 pub fn chart_dir(chart: &str) -> PathBuf {

@@ -23,13 +23,11 @@
 //! Whatever is specific to one server, such as its configuration or raw access to its data, belongs
 //! in a `fixture.rs` beside that backend's tests.
 
-use std::time::Duration;
-
 pub use busy_key::use_key_rapidly;
 pub use events::{is_wakeup, next_stream_event};
 pub use handle::{BackendHandle, assert_busy, assert_extended, expect_response};
 pub use marks::{done_request, forget_request, occurrence};
-pub use poll::{Poller, wait_for};
+pub use pawl_fixtures::wait::{Poller, TIMEOUT, wait_for};
 pub use requests::{
     AcquireRequestExt, LONG_TTL, abandon_request, acquire_request, key, owner, queue_entry,
     release_request, renew_request, ttl,
@@ -39,13 +37,4 @@ mod busy_key;
 mod events;
 mod handle;
 mod marks;
-mod poll;
 mod requests;
-
-/// How long a test waits for something that must happen. It is generous, so that tests pass on a
-/// busy machine.
-pub const TIMEOUT: Duration = Duration::from_secs(20);
-
-/// How long a single backend call or a single check of a [`Poller`] may take before the test fails
-/// as hung.
-const HANG_TIMEOUT: Duration = Duration::from_secs(40);

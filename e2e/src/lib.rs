@@ -27,11 +27,11 @@ pub mod cluster;
 pub mod conformance;
 pub mod harness;
 pub mod history;
-pub mod http;
 pub mod nemesis;
 pub mod pages;
-pub mod programs;
 pub mod samples;
 pub mod server;
 pub mod sidecar;
 pub mod stalls;
+
+pub use pawl_fixtures::{http, programs};

@@ -13,15 +13,11 @@ pub mod etcd;
 pub mod holder;
 pub mod http_proxy;
 pub mod kubernetes;
-pub mod latency;
 pub mod packets;
 pub mod pgbouncer;
-mod ports;
 pub mod postgres;
 mod preload;
-mod process;
 pub mod prometheus;
-pub mod proxy;
 pub mod redis;
 pub mod redis_cluster;
 pub mod redlock;
@@ -31,8 +27,11 @@ pub mod veth;
 pub mod webhook;
 pub mod zookeeper;
 
-pub use ports::free_port;
-pub use process::{ChildProcess, ProgramSpec};
+pub use pawl_fixtures::{
+    ports::free_port,
+    process::{ChildProcess, ProgramSpec},
+    proxy,
+};
 
 /// The number of distinct keys to lock in tests that check the cleanup of unused keys:
 /// `PAWL_DISTINCT_KEYS`, or 2,000 by default.

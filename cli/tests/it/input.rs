@@ -202,14 +202,10 @@ fn the_bearer_token_is_sent_over_tcp() {
     let fixture = CliFixture::new(&format!("{MEMORY_BACKEND}, sidecar: {{auth: Token}}"));
     let sidecar = fixture.start_sidecar(&["--token-file", "token"]);
 
-    let log = sidecar.output();
-    let url = log[log.find("http://127").unwrap()..]
-        .split_whitespace()
-        .next()
-        .unwrap();
+    let url = sidecar.url();
     let run = |file: &str| {
         let mut command = fixture.command(pawl_binary());
-        command.env("PAWL_URL", url).env("PAWL_TOKEN_FILE", file);
+        command.env("PAWL_URL", &url).env("PAWL_TOKEN_FILE", file);
         TestProcess::start(command.args(["run", "k", "--", "printenv", "PAWL_URL"]))
     };
 

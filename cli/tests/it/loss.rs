@@ -9,9 +9,12 @@ use std::{
     time::Duration,
 };
 
-use pawl_fixtures::cli::{
-    CliFixture, EXIT_BUSY, EXIT_LOST, IGNORE_TERM_SCRIPT, MEMORY_BACKEND, TestProcess,
-    daemon_script, now, parse_pid, process_state, wait_until,
+use pawl_fixtures::{
+    cli::{
+        CliFixture, EXIT_BUSY, EXIT_LOST, IGNORE_TERM_SCRIPT, MEMORY_BACKEND, TestProcess,
+        daemon_script, now, parse_pid, process_state,
+    },
+    wait::wait_until,
 };
 use rustix::process::{Signal, kill_process};
 

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-use pawl_fixtures::cli::{
-    CliFixture, EXIT_BUSY, EXIT_LOST, WORK_SCRIPT, now, parse_pid, process_state, wait_until,
+use pawl_fixtures::{
+    cli::{CliFixture, EXIT_BUSY, EXIT_LOST, WORK_SCRIPT, now, parse_pid, process_state},
+    wait::wait_until,
 };
 use rustix::process::{Signal, kill_process};
 
@@ -81,7 +82,7 @@ fn who_shows_the_last_success_until_it_is_forgotten() {
     wait_until("it waits", || fixture.key_state()["waiters"] == 1);
     fixture.touch("go");
     forget.assert_exit_with(0, "forgot 2 occurrences of k");
-    sidecar.wait_for_output("removed the mark of a key");
+    sidecar.wait_for_log("removed the mark of a key");
 
     assert!(!fixture.pawl("who k").assert_exit(0).contains("success"));
     fixture

@@ -7,7 +7,10 @@ use std::{
     thread,
 };
 
-use pawl_fixtures::cli::{CliFixture, EXIT_BUSY, EXIT_UNAVAILABLE, MEMORY_BACKEND, wait_until};
+use pawl_fixtures::{
+    cli::{CliFixture, EXIT_BUSY, EXIT_UNAVAILABLE, MEMORY_BACKEND},
+    wait::wait_until,
+};
 use serde_json::{Value, json};
 
 /// Stands in for the fixture's sidecar, and responds to each acquire with the next of `problems`.

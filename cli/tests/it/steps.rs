@@ -6,9 +6,12 @@ use std::{
     os::unix::fs::{PermissionsExt, chown},
 };
 
-use pawl_fixtures::cli::{
-    CliFixture, EXIT_BUSY, EXIT_LOST, EXIT_USAGE, IGNORE_TERM_SCRIPT, MEMORY_BACKEND, TestProcess,
-    WORK_SCRIPT, daemon_script, find_helper, parse_pid, process_state, wait_until,
+use pawl_fixtures::{
+    cli::{
+        CliFixture, EXIT_BUSY, EXIT_LOST, EXIT_USAGE, IGNORE_TERM_SCRIPT, MEMORY_BACKEND,
+        TestProcess, WORK_SCRIPT, daemon_script, find_helper, parse_pid, process_state,
+    },
+    wait::wait_until,
 };
 use rustix::process::{Signal, geteuid, kill_process};
 

@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use hyper::Method;
-use pawl_fixtures::demo::{BankProcess, sqlite_store, start_sidecar, wait_until};
+use pawl_fixtures::{
+    demo::{BankProcess, TIMEOUT, sqlite_store, start_sidecar},
+    wait::wait_for,
+};
 use rustix::process::Signal;
 use serde_json::json;
 
@@ -260,10 +263,10 @@ async fn the_fence_rejects_late_writes() {
         .await
     };
     let (late, early) = tokio::join!(patch("4", "2s"), async {
-        wait_until("the request is stalled", async || {
-            bank.get("/api/status").await.1["delayed"] == 1
-        })
-        .await;
+        wait_for("the request is stalled")
+            .within(TIMEOUT)
+            .until(async || bank.get("/api/status").await.1["delayed"] == 1)
+            .await;
         patch("5", "0s").await
     });
     assert_eq!((late.1["code"].as_str(), early.0), (Some("stale"), 200));
@@ -292,18 +295,20 @@ async fn pending_requests_complete_during_shutdown() {
         &headers,
     );
     let (response, ()) = tokio::join!(deduct, async {
-        wait_until("the request is stalled", async || {
-            bank.get("/api/status").await.1["delayed"] == 1
-        })
-        .await;
+        wait_for("the request is stalled")
+            .within(TIMEOUT)
+            .until(async || bank.get("/api/status").await.1["delayed"] == 1)
+            .await;
         bank.process.signal(Signal::TERM);
-        wait_until("the bank refuses new requests", async || {
-            bank.client
-                .get("/livez", Duration::from_secs(5))
-                .await
-                .is_err()
-        })
-        .await;
+        wait_for("the bank refuses new requests")
+            .within(TIMEOUT)
+            .until(async || {
+                bank.client
+                    .get("/livez", Duration::from_secs(5))
+                    .await
+                    .is_err()
+            })
+            .await;
     });
 
     assert_eq!(response.0, 200);
@@ -316,8 +321,8 @@ async fn pending_requests_complete_during_shutdown() {
 #[tokio::test]
 async fn a_caller_that_disconnects_does_not_leak_the_lock() {
     let dir = tempfile::tempdir().unwrap();
-    let (sidecar, _process) = start_sidecar(dir.path()).await;
-    let bank = BankProcess::start_with_sidecar(dir.path(), &sidecar).await;
+    let sidecar = start_sidecar();
+    let bank = BankProcess::start_with_sidecar(dir.path(), &sidecar.url()).await;
 
     // Disconnect while the request holds the lock.
     {
@@ -330,7 +335,7 @@ async fn a_caller_that_disconnects_does_not_leak_the_lock() {
         );
         tokio::select! {
             _ = abandoned => panic!("the request did not stall"),
-            () = wait_until("the request is stalled", async || {
+            () = wait_for("the request is stalled").within(TIMEOUT).until(async || {
                 bank.get("/api/status").await.1["delayed"] == 1
             }) => {}
         }

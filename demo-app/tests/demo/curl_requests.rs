@@ -5,7 +5,11 @@ use std::path::Path;
 
 use futures::future::join_all;
 use hyper::Method;
-use pawl_fixtures::demo::{BankProcess, sqlite_store, start_sidecar, wait_until};
+use pawl_fixtures::{
+    demo::{BankProcess, TIMEOUT, sqlite_store, start_sidecar},
+    sidecar::TestSidecar,
+    wait::wait_for,
+};
 use serde_json::Value;
 
 /// The content type that `curl -d` sends by default.
@@ -31,13 +35,11 @@ async fn start_two_banks(
     dir: &Path,
     mode: &str,
     think: &str,
-) -> ([BankProcess; 2], Option<pawl_fixtures::demo::ChildGuard>) {
+) -> ([BankProcess; 2], Option<TestSidecar>) {
     let mut options = vec!["--lock-mode", mode, "--think", think, "--lock-wait", "30s"];
-    let sidecar = match mode {
-        "sidecar" => Some(start_sidecar(dir).await),
-        _ => None,
-    };
-    if let Some((url, _)) = &sidecar {
+    let sidecar = (mode == "sidecar").then(start_sidecar);
+    let url = sidecar.as_ref().map(TestSidecar::url);
+    if let Some(url) = &url {
         options.extend(["--sidecar", url]);
     }
 
@@ -46,7 +48,7 @@ async fn start_two_banks(
         BankProcess::start(&store, &options).await,
         BankProcess::start(&store, &options).await,
     ];
-    (banks, sidecar.map(|(_, process)| process))
+    (banks, sidecar)
 }
 
 #[tokio::test]
@@ -202,8 +204,9 @@ async fn five_concurrent_changes_add_five_versions_only_with_a_lock() {
 /// order's final status.
 async fn write_late(options: &[&str]) -> ((u16, Value), Value) {
     let dir = tempfile::tempdir().unwrap();
-    let (sidecar, _process) = start_sidecar(dir.path()).await;
-    let options = [&["--sidecar", &sidecar], options].concat();
+    let sidecar = start_sidecar();
+    let url = sidecar.url();
+    let options = [&["--sidecar", &url], options].concat();
     let slow = BankProcess::start(&sqlite_store(dir.path()), &options).await;
     let quick = BankProcess::start(&sqlite_store(dir.path()), &options).await;
 
@@ -215,10 +218,10 @@ async fn write_late(options: &[&str]) -> ((u16, Value), Value) {
         &headers,
     );
     let (late, accepted) = tokio::join!(late, async {
-        wait_until("the request is stalled", async || {
-            slow.get("/api/status").await.1["delayed"] == 1
-        })
-        .await;
+        wait_for("the request is stalled")
+            .within(TIMEOUT)
+            .until(async || slow.get("/api/status").await.1["delayed"] == 1)
+            .await;
         post(&quick, "/api/order/123", r#"{"status":"completed"}"#).await
     });
 
@@ -255,10 +258,10 @@ async fn fenced_tokens_work_without_a_lock() {
         &headers,
     );
     let (late, accepted) = tokio::join!(late, async {
-        wait_until("the request is stalled", async || {
-            bank.get("/api/status").await.1["delayed"] == 1
-        })
-        .await;
+        wait_for("the request is stalled")
+            .within(TIMEOUT)
+            .until(async || bank.get("/api/status").await.1["delayed"] == 1)
+            .await;
         post(&bank, "/api/order/1", r#"{"status":"completed"}"#).await
     });
 

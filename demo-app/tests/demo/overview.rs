@@ -1,7 +1,10 @@
 //! Tests of the data behind the live page. The page itself is tested in `e2e/tests/programs/demo/`.
 
 use pawl_demo::store::{Account, BankStore, RowChanges, RowId, WriteContext};
-use pawl_fixtures::demo::{BankProcess, sqlite_store, store_checks::open_store, wait_until};
+use pawl_fixtures::{
+    demo::{BankProcess, TIMEOUT, sqlite_store, store_checks::open_store},
+    wait::wait_for,
+};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -146,7 +149,10 @@ async fn the_timeline_has_a_loss_from_right_before_a_shutdown() {
     store.open_account("ann", 1000).await.unwrap();
     let mut bank = BankProcess::start(&path, &["--lock-mode", "none"]).await;
     let has_sample = async || !store.samples().await.unwrap().is_empty();
-    wait_until("a sample was just recorded", has_sample).await;
+    wait_for("a sample was just recorded")
+        .within(TIMEOUT)
+        .until(has_sample)
+        .await;
 
     overlap(&store, "ann", &["none", "none"]).await;
     bank.process.signal(Signal::TERM);

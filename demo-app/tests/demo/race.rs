@@ -8,11 +8,14 @@ use std::time::Duration;
 
 use pawl_demo::http::HttpClient;
 use pawl_demo::units::format_amount;
-use pawl_fixtures::demo::{
-    ChildGuard, TIMEOUT, child_pids, demo_command, free_port, is_running, run_to_completion,
-    sqlite_store, wait_until, write_script,
-};
 use pawl_fixtures::programs::require_built;
+use pawl_fixtures::{
+    demo::{
+        ChildGuard, TIMEOUT, child_pids, demo_command, free_port, is_running, run_to_completion,
+        sqlite_store, write_script,
+    },
+    wait::wait_for,
+};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -200,10 +203,13 @@ async fn no_child_outlives_the_race() {
                 .unwrap(),
         );
         let log = out.path().join("logs/bank-none-10.log");
-        wait_until("the banks have started", async || {
-            std::fs::read_to_string(&log).is_ok_and(|text| text.contains("the bank has started"))
-        })
-        .await;
+        wait_for("the banks have started")
+            .within(TIMEOUT)
+            .until(async || {
+                std::fs::read_to_string(&log)
+                    .is_ok_and(|text| text.contains("the bank has started"))
+            })
+            .await;
 
         let children = child_pids(race.0.id());
         assert_eq!(children.len(), 11, "one sidecar and ten banks");
@@ -212,10 +218,10 @@ async fn no_child_outlives_the_race() {
         let status = race.wait().await;
         assert!(!status.success());
 
-        wait_until("all children are gone", async || {
-            children.iter().all(|pid| !is_running(*pid))
-        })
-        .await;
+        wait_for("all children are gone")
+            .within(TIMEOUT)
+            .until(async || children.iter().all(|pid| !is_running(*pid)))
+            .await;
     }
 }
 
@@ -227,7 +233,10 @@ async fn start_serving(out: &Path, arguments: &[&str]) -> (ChildGuard, HttpClien
 
     let page = HttpClient::new(&format!("http://{address}")).unwrap();
     let is_served = async || page.get("/livez", TIMEOUT).await.is_ok();
-    wait_until("the page is served", is_served).await;
+    wait_for("the page is served")
+        .within(TIMEOUT)
+        .until(is_served)
+        .await;
     (race, page)
 }
 
@@ -244,7 +253,10 @@ async fn serve_shows_one_account_and_refuses_writes_until_it_is_interrupted() {
     let (mut race, page) = start_serving(out.path(), &[]).await;
 
     let accounts = async || fetch_list(&page, "/api/overview", "accounts").await;
-    wait_until("an account is open", async || !accounts().await.is_empty()).await;
+    wait_for("an account is open")
+        .within(TIMEOUT)
+        .until(async || !accounts().await.is_empty())
+        .await;
 
     for (path, status) in [
         ("/api/deduct", 404),
@@ -288,7 +300,10 @@ async fn serve_has_the_deductions_of_its_replicas_in_its_metrics() {
             .first()
             .and_then(|first| first["deductions"].as_u64())
     };
-    wait_until("the page has deductions", async || shown().await > Some(3)).await;
+    wait_for("the page has deductions")
+        .within(TIMEOUT)
+        .until(async || shown().await > Some(3))
+        .await;
 
     let before = shown().await.unwrap();
     let response = page.get("/metrics", TIMEOUT).await.unwrap();
@@ -309,16 +324,18 @@ async fn serve_alternates_and_a_phase_with_pawl_loses_no_payment() {
     let (_race, page) = start_serving(out.path(), &[]).await;
 
     let mut phases: Vec<Vec<Value>> = Vec::new();
-    wait_until("a phase with Pawl has ended", async || {
-        let samples = fetch_list(&page, "/api/timeline", "samples").await;
-        let chunks = samples.chunk_by(|a, b| a["modes"] == b["modes"]);
-        phases = chunks.map(<[Value]>::to_vec).collect();
+    wait_for("a phase with Pawl has ended")
+        .within(TIMEOUT)
+        .until(async || {
+            let samples = fetch_list(&page, "/api/timeline", "samples").await;
+            let chunks = samples.chunk_by(|a, b| a["modes"] == b["modes"]);
+            phases = chunks.map(<[Value]>::to_vec).collect();
 
-        // On a busy machine, two samples between the phases can have both modes.
-        phases.retain(|phase| phase.len() > 2);
-        phases.len() >= 3
-    })
-    .await;
+            // On a busy machine, two samples between the phases can have both modes.
+            phases.retain(|phase| phase.len() > 2);
+            phases.len() >= 3
+        })
+        .await;
 
     let modes: Vec<&Value> = phases.iter().map(|phase| &phase[0]["modes"]).collect();
     assert_eq!(json!(modes), json!([["none"], ["sidecar"], ["none"]]));

@@ -5,11 +5,10 @@ use std::{
     io::Write as _,
     path::Path,
     process::{Command, Stdio},
-    thread,
     time::Duration,
 };
 
-use pawl_kit::clock::Clock;
+use pawl_fixtures::wait::wait_for;
 
 use super::error::{ClusterError, Result};
 
@@ -73,18 +72,13 @@ pub(crate) fn wait_until(
     timeout: Duration,
     mut condition: impl FnMut() -> bool,
 ) -> Result<()> {
-    let clock = Clock::system();
-    let start = clock.now();
-
-    while !condition() {
-        if clock.now().saturating_since(start) > timeout {
-            return Err(ClusterError::Timeout {
-                operation: description.to_owned(),
-                seconds: timeout.as_secs(),
-                hint: String::new(),
-            });
-        }
-        thread::sleep(Duration::from_millis(20));
-    }
-    Ok(())
+    wait_for(description)
+        .within(timeout)
+        .every(Duration::from_millis(20))
+        .try_block_until_ok(|| condition().ok_or(()))
+        .map_err(|()| ClusterError::Timeout {
+            operation: description.to_owned(),
+            seconds: timeout.as_secs(),
+            hint: String::new(),
+        })
 }

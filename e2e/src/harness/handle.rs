@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use pawl_fixtures::wait::HANG_TIMEOUT;
 use pawl_lock::{
     Backend, BackendError, BackendToken, Key,
     backend::{
@@ -12,8 +13,7 @@ use pawl_lock::{
 use tokio::{task::JoinSet, time::timeout};
 
 use super::{
-    HANG_TIMEOUT, TIMEOUT, abandon_request, events::EventRecorder, release_request, renew_request,
-    wait_for,
+    TIMEOUT, abandon_request, events::EventRecorder, release_request, renew_request, wait_for,
 };
 
 /// A backend together with its background task and its events. In a test, each handle plays the

@@ -3,10 +3,11 @@
 use std::{process::Command, sync::Arc};
 
 use pawl_backends::{Login, Scope, bucket::BucketConfig};
+use pawl_fixtures::wait::wait_until;
 use pawl_kit::secrets::Secret;
 use tempfile::TempDir;
 
-use super::{ChildProcess, ProgramSpec, bucket, free_port, replication::wait_until};
+use super::{ChildProcess, ProgramSpec, bucket, free_port};
 
 const ACCOUNT: &str = "pawl";
 /// The account's access key, in base64.

@@ -4,6 +4,7 @@ use std::{ffi::OsString, process::Command, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use pawl_backends::{Login, Scope, ValueSource, bucket::BucketConfig};
+use pawl_fixtures::wait::wait_until;
 use pawl_kit::{clock::Clock, secrets::Secret};
 use rustix::process::Signal;
 use tempfile::TempDir;
@@ -12,7 +13,6 @@ use super::{
     ChildProcess, ProgramSpec,
     certs::{CertificateAuthority, TlsIdentity},
     create_temp_dir_in_memory, free_port,
-    replication::wait_until,
 };
 
 /// The URL of the bucket, including a key prefix.

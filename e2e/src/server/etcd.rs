@@ -6,16 +6,15 @@ use std::{
     path::PathBuf,
     process::Command,
     sync::{Mutex, MutexGuard, PoisonError},
-    thread,
     time::Duration,
 };
 
 use base64::{Engine as _, prelude::BASE64_STANDARD};
 use hyper::Method;
+use pawl_fixtures::wait::wait_for;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use tokio::time::Instant;
 
 use super::{
     ChildProcess, ProgramSpec,
@@ -421,21 +420,13 @@ impl EtcdServer {
             }
         };
 
-        let start = Instant::now();
-        while !is_ready() {
-            if process.has_exited() {
-                *self.process() = Some(process);
-                return false;
-            }
-            assert!(
-                start.elapsed() < SERVER_TIMEOUT,
-                "etcd is not ready: {}",
-                process.log()
-            );
-            thread::sleep(Duration::from_millis(10));
-        }
+        wait_for("etcd to be ready")
+            .within(SERVER_TIMEOUT)
+            .with_log(&|| process.log())
+            .block_until(|| process.has_exited() || is_ready());
 
+        let has_started = !process.has_exited();
         *self.process() = Some(process);
-        true
+        has_started
     }
 }

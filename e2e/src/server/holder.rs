@@ -1,15 +1,13 @@
 //! Runs `src/bin/postgres-holder.rs` and parses its output.
 
-use std::{thread, time::Duration};
+use std::time::Duration;
 
+use pawl_fixtures::wait::wait_for;
 use pawl_lock::Instant;
 use rustix::process::Signal;
 use tempfile::TempDir;
 
-use super::{ChildProcess, ProgramSpec, postgres::boot_clock_now};
-
-/// How long to wait for an expected line of output.
-const OUTPUT_TIMEOUT: Duration = Duration::from_secs(20);
+use super::{ChildProcess, ProgramSpec};
 
 /// A running `postgres-holder`, which acquires one key and keeps renewing it.
 pub struct HolderProcess {
@@ -39,12 +37,7 @@ impl HolderProcess {
             _dir: dir,
         };
 
-        holder.wait_until(|| {
-            holder
-                .output_lines()
-                .iter()
-                .any(|line| line.starts_with("granted"))
-        });
+        holder.wait_for_line("granted");
         holder
     }
 
@@ -91,7 +84,7 @@ impl HolderProcess {
     /// # Panics
     /// If the holder does not report a loss in time.
     pub fn wait_for_loss(&self) -> (String, Instant) {
-        self.wait_until(|| self.loss().is_some());
+        self.wait_for_line("lost ");
         self.loss().expect("the loss was just reported")
     }
 
@@ -125,15 +118,16 @@ impl HolderProcess {
         complete.lines().map(str::to_owned).collect()
     }
 
-    fn wait_until(&self, condition: impl Fn() -> bool) {
-        let start = boot_clock_now();
-        while !condition() {
-            assert!(
-                boot_clock_now().saturating_since(start) < OUTPUT_TIMEOUT,
-                "timed out; the holder's output is {:?}",
-                self.output_lines()
-            );
-            thread::sleep(Duration::from_millis(2));
-        }
+    /// Waits for a line of output that starts with `prefix`.
+    fn wait_for_line(&self, prefix: &str) {
+        wait_for(prefix)
+            .every(Duration::from_millis(2))
+            .block_until_ok(|| {
+                let lines = self.output_lines();
+                lines
+                    .iter()
+                    .any(|line| line.starts_with(prefix))
+                    .ok_or(lines)
+            });
     }
 }

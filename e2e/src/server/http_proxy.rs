@@ -2,9 +2,10 @@
 
 use std::{fs, net::TcpStream};
 
+use pawl_fixtures::wait::wait_until;
 use tempfile::TempDir;
 
-use super::{ChildProcess, ProgramSpec, free_port, replication::wait_until};
+use super::{ChildProcess, ProgramSpec, free_port};
 
 /// A running proxy that permits tunnels to any port. It is killed on drop.
 pub struct HttpProxy {

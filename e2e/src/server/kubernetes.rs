@@ -20,10 +20,10 @@ use std::{ffi::OsString, path::PathBuf, sync::Arc, thread, time::Duration};
 
 use kube::{Client, Config, config::AuthInfo};
 use parking_lot::{Mutex, MutexGuard};
+use pawl_fixtures::{api_server::ApiServerSettings, wait::wait_for};
 use rcgen::KeyPair;
 use rustix::process::Signal;
 use tempfile::TempDir;
-use tokio::time::Instant;
 
 use super::{
     ChildProcess, ProgramSpec,
@@ -257,7 +257,7 @@ impl KubernetesServer {
         let authority = CertificateAuthority::new("kubernetes");
         let names = ["localhost", "127.0.0.1", "kubernetes.default.svc"];
         let identity = authority.issue(&names);
-        identity.write(dir.path(), "server");
+        identity.write(dir.path(), "api");
 
         let signing_key = KeyPair::generate().expect("the key can be created");
         let admin = ApiAccount::administrator();
@@ -310,19 +310,15 @@ impl KubernetesServer {
             &self.dir.path().join("etcd.log"),
         );
 
-        let start = Instant::now();
         let address = (std::net::Ipv4Addr::LOCALHOST, self.etcd_ports.clients);
-        while std::net::TcpStream::connect(address).is_err() {
-            if process.has_exited() {
-                *lock(&self.etcd) = Some(process);
-                return false;
-            }
-            assert!(start.elapsed() < STARTUP_TIMEOUT, "etcd: {}", process.log());
-            thread::sleep(Duration::from_millis(10));
-        }
+        wait_for("etcd to listen")
+            .within(STARTUP_TIMEOUT)
+            .with_log(&|| process.log())
+            .block_until(|| process.has_exited() || std::net::TcpStream::connect(address).is_ok());
 
+        let has_started = !process.has_exited();
         *lock(&self.etcd) = Some(process);
-        true
+        has_started
     }
 
     /// Starts the API server and waits until it is ready. Returns `false` if it exits instead.
@@ -338,48 +334,37 @@ impl KubernetesServer {
             &self.dir.path().join("api.log"),
         );
 
-        let start = Instant::now();
-        while !self.is_ready() {
-            if process.has_exited() {
-                *lock(&self.api) = Some(process);
-                return false;
-            }
-            assert!(
-                start.elapsed() < STARTUP_TIMEOUT,
-                "kube-apiserver is not ready: {}",
-                process.log()
-            );
-            thread::sleep(Duration::from_millis(50));
-        }
+        wait_for("kube-apiserver to be ready")
+            .within(STARTUP_TIMEOUT)
+            .every(Duration::from_millis(50))
+            .with_log(&|| process.log())
+            .block_until(|| process.has_exited() || self.is_ready());
 
+        let has_started = !process.has_exited();
         *lock(&self.api) = Some(process);
-        true
+        has_started
     }
 
     fn flags(&self) -> Vec<String> {
-        let path = |name: &str| self.dir.path().join(name).display().to_string();
-        let mut flags = vec![
-            format!("--etcd-servers={}", local_url(self.etcd_ports.clients)),
-            "--bind-address=127.0.0.1".to_owned(),
-            format!("--secure-port={}", self.port),
-            format!("--tls-cert-file={}", path("server.crt")),
-            format!("--tls-private-key-file={}", path("server.key")),
-            format!("--client-ca-file={}", path("authority.crt")),
-            format!("--token-auth-file={}", path("tokens.csv")),
-            format!("--service-account-key-file={}", path("accounts.pub")),
-            format!(
-                "--service-account-signing-key-file={}",
-                path("accounts.key")
-            ),
-            "--service-account-issuer=https://kubernetes.default.svc".to_owned(),
-            "--service-cluster-ip-range=10.0.0.0/24".to_owned(),
+        let mut flags = ApiServerSettings {
+            etcd_port: self.etcd_ports.clients,
+            bind_address: "127.0.0.1",
+            port: self.port,
+            service_cidr: "10.0.0.0/24",
+            authorization: "RBAC",
+            issuer: "https://kubernetes.default.svc",
+            credentials: self.dir.path(),
+        }
+        .arguments();
+
+        let tokens = self.dir.path().join("tokens.csv");
+        flags.extend([
+            format!("--token-auth-file={}", tokens.display()),
             "--endpoint-reconciler-type=none".to_owned(),
-            "--authorization-mode=RBAC".to_owned(),
             // This plugin requires a service account in each namespace, and there is no controller
             // to create one.
             "--disable-admission-plugins=ServiceAccount".to_owned(),
-            "--shutdown-delay-duration=0s".to_owned(),
-        ];
+        ]);
         flags.extend(self.options.flags.iter().cloned());
         flags
     }

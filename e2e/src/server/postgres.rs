@@ -24,6 +24,7 @@ use pawl_backends::{
     Scope,
     postgres::{Credentials, Endpoint, PostgresConfig, PostgresMode, SchemaName},
 };
+use pawl_fixtures::wait::wait_for;
 use pawl_kit::clock::Clock;
 use pawl_lock::Ttl;
 use rustix::process::{Pid, Signal, kill_process};
@@ -241,20 +242,18 @@ impl PostgresServer {
     }
 
     fn wait_until_ready(&self) {
-        let start = Instant::now();
-        while self.try_sql("SELECT").is_err() {
-            let has_exited = self
-                .lock_process()
-                .as_ref()
-                .is_none_or(ChildProcess::has_exited);
-            assert!(!has_exited, "postgres did not start: {}", self.log());
-            assert!(
-                start.elapsed() < SERVER_TIMEOUT,
-                "postgres does not respond: {}",
-                self.log()
-            );
-            thread::sleep(Duration::from_millis(20));
-        }
+        wait_for("postgres to respond")
+            .within(SERVER_TIMEOUT)
+            .every(Duration::from_millis(20))
+            .with_log(&|| self.log())
+            .block_until(|| {
+                let has_exited = self
+                    .lock_process()
+                    .as_ref()
+                    .is_none_or(ChildProcess::has_exited);
+                assert!(!has_exited, "postgres did not start: {}", self.log());
+                self.try_sql("SELECT").is_ok()
+            });
     }
 
     fn configure(&self) {

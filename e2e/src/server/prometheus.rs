@@ -3,10 +3,10 @@
 use std::{net::SocketAddr, time::Duration};
 
 use hyper::{Method, StatusCode, body::Bytes};
+use pawl_fixtures::wait::wait_for;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use tokio::time::{Instant, sleep};
 
 use super::{ChildProcess, ProgramSpec, free_port};
 use crate::http::HttpConnection;
@@ -80,15 +80,16 @@ impl PrometheusServer {
             _dir: dir,
         };
 
-        let start = Instant::now();
-        while !server.is_ready().await {
-            assert!(
-                !server.process.has_exited() && start.elapsed() < STARTUP_TIMEOUT,
-                "prometheus is not ready: {}",
-                server.process.log()
-            );
-            sleep(Duration::from_millis(20)).await;
-        }
+        let log = || server.process.log();
+        wait_for("prometheus to be ready")
+            .within(STARTUP_TIMEOUT)
+            .every(Duration::from_millis(20))
+            .with_log(&log)
+            .until(async || {
+                assert!(!server.process.has_exited(), "prometheus exited: {}", log());
+                server.is_ready().await
+            })
+            .await;
 
         server
     }

@@ -3,15 +3,14 @@
 use std::{
     ffi::OsString,
     sync::{Arc, LazyLock},
-    thread::sleep,
     time::Duration,
 };
 
 use parking_lot::{Mutex, MutexGuard};
+use pawl_fixtures::wait::wait_for;
 use redis::{Connection, FromRedisValue, RedisResult};
 use rustix::process::Signal;
 use tempfile::TempDir;
-use tokio::time::Instant;
 
 use super::{
     ChildProcess, ProgramSpec,
@@ -249,26 +248,22 @@ impl RedisServer {
 
         let process = ChildProcess::start(*PROGRAM, [&config], environment, None, &dir.join("log"));
 
-        let start = Instant::now();
-        loop {
-            if process.has_exited() {
-                return false;
-            }
-
-            // A server with a password rejects the command, but that also shows that it is up.
+        let responds = || {
             let reply = self
                 .connect()
                 .and_then(|mut connection| command(&["PING"]).query::<String>(&mut connection));
-            match reply {
-                Ok(_) => break,
-                Err(error) if matches!(error.code(), Some("NOAUTH" | "NOPERM")) => break,
-                Err(_) => sleep(Duration::from_millis(5)),
-            }
-            assert!(
-                start.elapsed() < STARTUP_TIMEOUT,
-                "redis-server does not respond: {}",
-                process.log()
-            );
+            // A server with a password rejects the command, but that also shows that it is up.
+            reply
+                .err()
+                .is_none_or(|error| matches!(error.code(), Some("NOAUTH" | "NOPERM")))
+        };
+        wait_for("redis-server to respond")
+            .within(STARTUP_TIMEOUT)
+            .every(Duration::from_millis(5))
+            .with_log(&|| process.log())
+            .block_until(|| process.has_exited() || responds());
+        if process.has_exited() {
+            return false;
         }
 
         *self.process() = Some(process);

@@ -2,12 +2,13 @@
 
 use std::time::Duration;
 
+use pawl_fixtures::wait::wait_until;
 use redis::Value;
 
 use super::{
     free_port,
     redis::{RedisOptions, RedisServer},
-    replication::{ReplicationPair, wait_until},
+    replication::ReplicationPair,
 };
 
 mod members;

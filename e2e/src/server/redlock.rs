@@ -1,8 +1,8 @@
 //! Independent Redis servers, for Redlock.
 
-use std::{thread::sleep, time::Duration};
+use std::time::Duration;
 
-use tokio::time::Instant;
+use pawl_fixtures::wait::wait_for;
 
 use super::redis::RedisServer;
 
@@ -48,14 +48,10 @@ impl RedisNodes {
     /// # Panics
     /// If that takes more than 30 seconds.
     pub fn wait_until_eligible(&self) {
-        let start = Instant::now();
-        while !self.0.iter().all(|node| uptime(node) > 2) {
-            assert!(
-                start.elapsed() < UPTIME_TIMEOUT,
-                "the servers' uptime does not increase"
-            );
-            sleep(Duration::from_millis(50));
-        }
+        wait_for("the uptime of the servers")
+            .within(UPTIME_TIMEOUT)
+            .every(Duration::from_millis(50))
+            .block_until(|| self.0.iter().all(|node| uptime(node) > 2));
     }
 }
 

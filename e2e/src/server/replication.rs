@@ -2,12 +2,9 @@
 
 use std::{thread::sleep, time::Duration};
 
-use tokio::time::Instant;
+use pawl_fixtures::wait::wait_until;
 
 use super::redis::RedisServer;
-
-/// How long a failover, or the synchronization after it, may take on a busy machine.
-const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Two servers, one of which replicates the other.
 ///
@@ -152,19 +149,4 @@ fn is_caught_up(primary: &RedisServer, replica: &RedisServer) -> bool {
         && replica_info.contains("master_link_status:up")
         && offset(&replica_info, "slave_repl_offset:")
             >= offset(&primary_info, "master_repl_offset:")
-}
-
-/// Polls `condition` until it returns `true`.
-///
-/// # Panics
-/// On timeout, with `description` in the message.
-pub(super) fn wait_until(description: &str, mut condition: impl FnMut() -> bool) {
-    let start = Instant::now();
-    while !condition() {
-        assert!(
-            start.elapsed() < FAILOVER_TIMEOUT,
-            "timed out after {FAILOVER_TIMEOUT:?} waiting until {description}"
-        );
-        sleep(Duration::from_millis(20));
-    }
 }

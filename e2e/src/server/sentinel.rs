@@ -2,6 +2,7 @@
 
 use std::{collections::HashMap, path::Path, sync::Arc, time::Duration};
 
+use pawl_fixtures::wait::wait_until;
 use redis::{FromRedisValue, RedisResult};
 use tempfile::TempDir;
 use tokio::time::Instant;
@@ -11,7 +12,7 @@ use super::{
     certs::{CertificateAuthority, TlsIdentity},
     free_port,
     redis::{PROGRAM, RedisOptions, RedisServer},
-    replication::{ReplicationPair, wait_until, wait_until_primary},
+    replication::{ReplicationPair, wait_until_primary},
 };
 
 /// The name under which the Sentinels monitor the primary.

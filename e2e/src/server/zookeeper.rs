@@ -6,14 +6,13 @@ use std::{
     net::TcpStream,
     path::Path,
     process::{Command, Stdio},
-    thread::sleep,
     time::Duration,
 };
 
 use parking_lot::Mutex;
+use pawl_fixtures::wait::wait_for;
 use rustix::process::Signal;
 use tempfile::TempDir;
-use tokio::time::Instant;
 
 use super::{ChildProcess, ProgramSpec, certs::TlsIdentity, free_port};
 
@@ -298,24 +297,18 @@ impl ZookeeperServer {
 
     /// Waits until the server serves clients. Returns `false` if it exits instead.
     fn wait_until_serving(&self) -> bool {
-        let start = Instant::now();
-        while self.mode().is_none() {
-            if self
-                .process
+        let has_exited = || {
+            self.process
                 .lock()
                 .as_ref()
                 .is_none_or(ChildProcess::has_exited)
-            {
-                return false;
-            }
-            assert!(
-                start.elapsed() < SERVER_TIMEOUT,
-                "ZooKeeper does not respond: {}",
-                self.log()
-            );
-            sleep(Duration::from_millis(30));
-        }
-        true
+        };
+        wait_for("ZooKeeper to respond")
+            .within(SERVER_TIMEOUT)
+            .every(Duration::from_millis(30))
+            .with_log(&|| self.log())
+            .block_until(|| self.mode().is_some() || has_exited());
+        !has_exited()
     }
 
     /// The server's role (`standalone`, `leader` or `follower`), or `None` if it is not serving

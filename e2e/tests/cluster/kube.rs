@@ -4,7 +4,6 @@ use std::{
     io::Write as _,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
-    thread::sleep,
     time::Duration,
 };
 
@@ -13,6 +12,7 @@ use pawl_e2e::{
     cluster::{ClusterLayout, images::TestImage},
     programs::kubernetes_dir,
 };
+use pawl_fixtures::wait::wait_for;
 use pawl_kit::clock::Clock;
 use serde_json::Value;
 
@@ -213,25 +213,20 @@ impl KubeCluster {
 
     /// Calls `check` four times a second until it returns a value, and returns that value. Panics
     /// after the timeout.
+    #[expect(
+        clippy::unused_self,
+        reason = "it reads like the cluster's other waits"
+    )]
     pub(super) fn wait_until<T>(
         &self,
         description: &str,
         timeout_secs: u64,
         mut check: impl FnMut() -> Option<T>,
     ) -> T {
-        let start = self.clock.now();
-        loop {
-            if let Some(found) = check() {
-                return found;
-            }
-
-            let waited = self.clock.now().saturating_since(start);
-            assert!(
-                waited < Duration::from_secs(timeout_secs),
-                "timed out after {timeout_secs} s waiting until {description}"
-            );
-            sleep(Duration::from_millis(250));
-        }
+        wait_for(description)
+            .within(Duration::from_secs(timeout_secs))
+            .every(Duration::from_millis(250))
+            .block_until_ok(|| check().ok_or(false))
     }
 
     /// Returns the current time on the boot clock, for measuring durations.

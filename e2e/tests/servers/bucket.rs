@@ -11,7 +11,7 @@ use pawl_e2e::{
     server::{
         bucket::{self, BucketServer},
         certs::CertificateAuthority,
-        latency::{LatencyProxy, count_round_trips},
+        proxy::{ROUND_TRIP_TIME, TcpProxy, count_round_trips},
     },
 };
 use pawl_kit::secrets::{Fingerprint, Secret};
@@ -70,7 +70,7 @@ async fn assert_refused(config: BucketConfig, category: ErrorCategory, expected:
 #[tokio::test]
 async fn a_cycle_takes_two_round_trips_and_four_for_a_new_key() {
     let server = BucketServer::minio(None);
-    let latency_proxy = LatencyProxy::start(server.port()).await;
+    let latency_proxy = TcpProxy::start_with_delay(server.port(), ROUND_TRIP_TIME).await;
     let a = spawn_backend(config(latency_proxy.port()));
     let cycle = async |number: u32| {
         let hold = acquire_request(&format!("key/{number}"));

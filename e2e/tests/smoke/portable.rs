@@ -3,9 +3,10 @@
 use std::fs;
 
 use pawl_e2e::server::redis::RedisServer;
+use pawl_fixtures::wait::wait_until;
 use rustix::process::{Pid, Signal, kill_process};
 
-use crate::support::{Job, SmokeFixture, eventually, is_running};
+use crate::support::{Job, SmokeFixture, is_running};
 
 const EXIT_BUSY: Option<i32> = Some(75);
 const EXIT_LOST: Option<i32> = Some(76);
@@ -54,10 +55,10 @@ fn the_key_is_held_until_an_orphan_has_exited() {
     let mut wrapper = fixture.start("pawl run k -c '(sleep 100 & echo $! >orphan)' 2>messages");
     let orphan = fixture.read_pid("orphan");
 
-    eventually("pawl names the orphan", || {
-        let messages = fs::read_to_string(fixture.path("messages")).ok()?;
+    wait_until("pawl names the orphan", || {
+        let messages = fs::read_to_string(fixture.path("messages")).unwrap_or_default();
         let name = format!("sleep (pid {})", orphan.as_raw_pid());
-        messages.contains(&name).then_some(())
+        messages.contains(&name)
     });
     assert_eq!(fixture.run("pawl run -n k true"), EXIT_BUSY);
 
@@ -85,9 +86,7 @@ fn the_guard_kills_the_work_and_frees_the_key_if_the_wrapper_dies() {
     assert_eq!(fixture.run("pawl run k true"), Some(0));
 
     // A dying process closes the lease's socket a moment before it becomes a zombie.
-    eventually("the work has ended", || {
-        (work.map(is_running) == [false; 2]).then_some(())
-    });
+    wait_until("the work has ended", || work.map(is_running) == [false; 2]);
 }
 
 #[test]

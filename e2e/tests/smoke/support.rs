@@ -5,28 +5,15 @@ use std::{
     os::unix::process::CommandExt,
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
-    thread,
-    time::Duration,
 };
 
-use pawl_fixtures::programs::require_built;
+use pawl_fixtures::{
+    programs::require_built,
+    sidecar::{TEST_TIMEOUT, TestSidecar},
+    wait::wait_for,
+};
 use rustix::process::{Pid, Signal, kill_process, kill_process_group};
 use tempfile::TempDir;
-
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
-const MAX_POLLS: usize = 3_000;
-
-/// Polls until `probe` returns a value, and panics if that takes more than about 30 s.
-#[track_caller]
-pub(crate) fn eventually<T>(what: &str, mut probe: impl FnMut() -> Option<T>) -> T {
-    for _ in 0..MAX_POLLS {
-        if let Some(value) = probe() {
-            return value;
-        }
-        thread::sleep(POLL_INTERVAL);
-    }
-    panic!("timed out waiting until {what}");
-}
 
 /// Returns whether a process exists, and is no zombie.
 pub(crate) fn is_running(pid: Pid) -> bool {
@@ -54,7 +41,10 @@ impl Job {
     /// Waits for the exit, and returns the code, or `None` after a signal.
     #[track_caller]
     pub(crate) fn exit_code(&mut self) -> Option<i32> {
-        eventually("the job exits", || self.0.try_wait().unwrap()).code()
+        wait_for("the job exits")
+            .within(TEST_TIMEOUT)
+            .block_until_ok(|| self.0.try_wait().unwrap().ok_or("running"))
+            .code()
     }
 }
 
@@ -69,16 +59,17 @@ impl Drop for Job {
 
 /// A temporary directory with a sidecar, which listens on the socket `api` there.
 pub(crate) struct SmokeFixture {
-    pub(crate) sidecar: Job,
+    pub(crate) sidecar: TestSidecar,
     directory: TempDir,
 }
 
 impl SmokeFixture {
     pub(crate) fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
-        let line = "exec pawl-sidecar --backend memory --listen 127.0.0.1:0 --admin 127.0.0.1:0 \
-                    --log-level warn";
-        let sidecar = Job::start(&mut shell(directory.path(), line));
+        let sidecar = TestSidecar::start_without_files(|command| {
+            command.args(["--backend", "memory"]);
+            command.env("PAWL_SOCKET", directory.path().join("api"));
+        });
 
         let fixture = Self { sidecar, directory };
         assert_eq!(fixture.run("pawl run --connect 30s ready true"), Some(0));
@@ -104,10 +95,13 @@ impl SmokeFixture {
     /// Waits until a file contains a process id.
     #[track_caller]
     pub(crate) fn read_pid(&self, name: &str) -> Pid {
-        eventually(name, || {
+        let read = || {
             let line = fs::read_to_string(self.path(name)).ok()?;
             Pid::from_raw(line.strip_suffix('\n')?.trim().parse().ok()?)
-        })
+        };
+        wait_for(name)
+            .within(TEST_TIMEOUT)
+            .block_until_ok(|| read().ok_or("no process id"))
     }
 }
 

@@ -3,10 +3,14 @@
 
 use std::time::Duration;
 
-use pawl_fixtures::sidecar::{
-    DEFAULT_POLICY, TestSidecar,
-    raw::{RawConnection, format_request},
+use pawl_fixtures::{
+    sidecar::{
+        DEFAULT_POLICY, TestSidecar,
+        raw::{RawConnection, format_request},
+    },
+    wait::wait_until,
 };
+use rustix::process::Signal;
 
 use crate::owner_death::start_with_unix_socket;
 
@@ -172,7 +176,7 @@ fn a_low_soft_file_limit_is_raised() {
             r#"{"wait":"1m"}"#,
         ));
     }
-    sidecar.eventually("all callers are queued", |sidecar| {
+    wait_until("all callers are queued", || {
         sidecar.waiter_count("p") == 200
     });
 }
@@ -217,7 +221,7 @@ fn connections_beyond_the_file_limit_are_refused_until_there_is_room() {
         connection.try_send(&wait_request);
 
         let mut is_queued = false;
-        sidecar.eventually("the caller is queued or refused", |sidecar| {
+        wait_until("the caller is queued or refused", || {
             let key = sidecar.call("GET", "/v1/locks/p/k", "").json();
             is_queued = key["waiters"] == waiting.len() + 1;
             is_queued || !connection.is_silent_for(Duration::from_millis(1))
@@ -242,11 +246,11 @@ fn connections_beyond_the_file_limit_are_refused_until_there_is_room() {
     assert_eq!(response.json()["reason"], "connections");
 
     // The sidecar finds all of these connections at once.
-    sidecar.signal("STOP");
+    sidecar.signal(Signal::STOP);
     let _idle = [(); 8].map(|()| sidecar.connect());
     let mut inspection = sidecar.connect();
     assert!(inspection.try_send(format_request("GET", "/v1/locks/p/job", "", "")));
-    sidecar.signal("CONT");
+    sidecar.signal(Signal::CONT);
     assert_eq!(inspection.read_response().status, 200);
 
     assert_eq!(
@@ -261,7 +265,7 @@ fn connections_beyond_the_file_limit_are_refused_until_there_is_room() {
     );
 
     waiting.clear();
-    sidecar.eventually("connections are accepted again", |sidecar| {
+    wait_until("connections are accepted again", || {
         let mut connection = sidecar.connect();
         connection.try_send(format_request("GET", "/v1/locks/p", "", ""))
             && connection
@@ -305,9 +309,7 @@ fn exceeding_max_waiters_or_max_held_is_429() {
             "{\"wait\":\"1m\"}",
         ));
     }
-    sidecar.eventually("both callers are queued", |sidecar| {
-        sidecar.waiter_count("p") == 2
-    });
+    wait_until("both callers are queued", || sidecar.waiter_count("p") == 2);
 
     let response = sidecar.call("POST", "/v1/locks/p/k", "{\"wait\":\"1m\"}");
     assert_eq!(
@@ -353,7 +355,7 @@ fn a_waiter_costs_less_than_12_kb() {
             connection
         })
         .collect();
-    sidecar.eventually("all callers are queued", |sidecar| {
+    wait_until("all callers are queued", || {
         sidecar.waiter_count("p") == 1_000
     });
 
@@ -361,9 +363,7 @@ fn a_waiter_costs_less_than_12_kb() {
     assert!(bytes_per_waiter < 12 * 1024, "{bytes_per_waiter} B");
 
     drop(waiting);
-    sidecar.eventually("the queue is empty", |sidecar| {
-        sidecar.waiter_count("p") == 0
-    });
+    wait_until("the queue is empty", || sidecar.waiter_count("p") == 0);
 }
 
 /// After 100,000 distinct keys, neither memory usage nor the number of metric series may have kept

@@ -3,9 +3,12 @@
 
 use std::path::PathBuf;
 
-use pawl_fixtures::sidecar::{
-    DEFAULT_POLICY, TestSidecar, normalize_json, policy_dir_argument,
-    raw::{HttpResponse, format_request},
+use pawl_fixtures::{
+    sidecar::{
+        DEFAULT_POLICY, TestSidecar, normalize_json, policy_dir_argument,
+        raw::{HttpResponse, format_request},
+    },
+    wait::wait_until,
 };
 
 /// Formats a response as one section of the golden file.
@@ -142,7 +145,7 @@ fn record_lease_lifecycle(
 
     let short_grant = sidecar.acquire("p/s", "{\"ttl\":\"200ms\",\"renew\":\"manual\"}");
     let short_lease = format!("/v1/leases/{}", short_grant["leaseId"].as_str().unwrap());
-    sidecar.eventually("the lease is lost", |sidecar| {
+    wait_until("the lease is lost", || {
         sidecar.call("GET", &short_lease, "").status == 410
     });
     record("lease_lost", sidecar.call("GET", &short_lease, ""));

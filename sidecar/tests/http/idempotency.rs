@@ -1,8 +1,11 @@
 //! The `Idempotency-Key` header: a repeated request gets the result of the first one.
 
-use pawl_fixtures::sidecar::{
-    TestSidecar,
-    raw::{HttpResponse, format_request},
+use pawl_fixtures::{
+    sidecar::{
+        TestSidecar,
+        raw::{HttpResponse, format_request},
+    },
+    wait::wait_until,
 };
 use serde_json::Value;
 
@@ -74,9 +77,7 @@ fn each_caller_gets_its_own_waiting_time() {
 
         // `waitedMs` counts from when the sidecar reads the request. It has done so once a later
         // request on another connection has its response.
-        sidecar.eventually("the caller is queued", |sidecar| {
-            sidecar.waiter_count("p") == 1
-        });
+        wait_until("the caller is queued", || sidecar.waiter_count("p") == 1);
         let is_waiting = caller.is_silent_for(std::time::Duration::from_millis(400));
         callers.push((sent_at, is_waiting, caller));
     }
@@ -147,7 +148,7 @@ fn the_grant_of_an_ended_lease_is_not_replayed() {
     let body = "{\"ttl\":\"200ms\",\"renew\":\"manual\"}";
 
     let grant = call_with_key(&sidecar, "a", "POST", PATH, body).json();
-    sidecar.eventually("the lease is lost", |sidecar| {
+    wait_until("the lease is lost", || {
         sidecar.call("GET", &lease_path(&grant), "").status == 410
     });
     let replay = call_with_key(&sidecar, "a", "POST", PATH, body);
@@ -232,9 +233,7 @@ fn concurrent_duplicates_share_a_waiter_that_outlives_the_first_caller() {
     let mut third = sidecar.connect();
 
     first.send(&wait_request);
-    sidecar.eventually("the caller is queued", |sidecar| {
-        sidecar.waiter_count("p") == 1
-    });
+    wait_until("the caller is queued", || sidecar.waiter_count("p") == 1);
     second.send(&wait_request);
     third.send(&wait_request);
 
@@ -273,14 +272,10 @@ fn waiter_is_removed_when_all_its_callers_disconnect() {
     let wait_request = format_request("POST", PATH, "Idempotency-Key: a\r\n", "{\"wait\":\"1m\"}");
     let mut caller = sidecar.connect();
     caller.send(&wait_request);
-    sidecar.eventually("the caller is queued", |sidecar| {
-        sidecar.waiter_count("p") == 1
-    });
+    wait_until("the caller is queued", || sidecar.waiter_count("p") == 1);
 
     drop(caller);
-    sidecar.eventually("the queue is empty", |sidecar| {
-        sidecar.waiter_count("p") == 0
-    });
+    wait_until("the queue is empty", || sidecar.waiter_count("p") == 0);
 }
 
 #[test]

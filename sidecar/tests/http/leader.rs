@@ -6,6 +6,7 @@ use pawl_fixtures::sidecar::{
     DEFAULT_POLICY, TestSidecar,
     raw::{RawConnection, format_request},
 };
+use rustix::process::Signal;
 use serde_json::Value;
 
 fn start_sidecar() -> TestSidecar {
@@ -50,10 +51,10 @@ fn a_sidecar_that_resumes_after_the_deadline_reports_no_token() {
     sidecar.acquire("p/shard/seven", r#"{"ttl":"2s"}"#);
     assert!(leader_token(&sidecar).is_some());
 
-    sidecar.signal("STOP");
+    sidecar.signal(Signal::STOP);
     sleep(Duration::from_millis(2100));
     admin.send(format_request("GET", "/status", "", ""));
-    sidecar.signal("CONT");
+    sidecar.signal(Signal::CONT);
 
     let status = admin.read_response().json();
     assert!(status["policies"].is_array(), "{status}");

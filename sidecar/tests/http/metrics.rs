@@ -6,8 +6,9 @@ use std::{
     fmt::Write as _,
 };
 
-use pawl_fixtures::sidecar::{
-    DEFAULT_POLICY, TestSidecar, policy_dir_argument, raw::RawConnection,
+use pawl_fixtures::{
+    sidecar::{DEFAULT_POLICY, TestSidecar, policy_dir_argument, raw::RawConnection},
+    wait::wait_until,
 };
 
 use crate::golden::assert_golden;
@@ -71,7 +72,7 @@ fn golden_metrics() {
     let lease = format!("/v1/leases/{}", grant["leaseId"].as_str().unwrap());
     sidecar.call("DELETE", &lease, "");
 
-    sidecar.eventually("a backend call has failed", |_| {
+    wait_until("a backend call has failed", || {
         scrape().contains("pawl_backend_errors_total{")
     });
 

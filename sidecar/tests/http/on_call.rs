@@ -1,6 +1,7 @@
 //! The log of losses, the list of all policies, and breaking a lease.
 
 use pawl_fixtures::sidecar::{DEFAULT_POLICY, TestSidecar, raw::RawConnection};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 fn give_up(sidecar: &TestSidecar, grant: &Value) {
@@ -51,7 +52,7 @@ fn losses_beyond_the_rate_limit_are_counted() {
         sidecar.acquire(&format!("p/k{number}"), "");
     }
 
-    sidecar.signal("TERM");
+    sidecar.signal(Signal::TERM);
 
     let line = sidecar.wait_for_log("more lost leases");
     assert!(

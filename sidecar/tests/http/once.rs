@@ -1,8 +1,11 @@
 //! Tests of `once` runs, of their marks in an inspection, and of forgetting them.
 
-use pawl_fixtures::sidecar::{
-    DEFAULT_POLICY, TestSidecar, policy_dir_argument,
-    raw::{HttpResponse, format_request},
+use pawl_fixtures::{
+    sidecar::{
+        DEFAULT_POLICY, TestSidecar, policy_dir_argument,
+        raw::{HttpResponse, format_request},
+    },
+    wait::wait_until,
 };
 use serde_json::{Value, json};
 
@@ -126,8 +129,8 @@ fn a_release_overrides_keep_within_the_same_limits() {
 
     // The refusals have left the lease held.
     assert_eq!(release(&sidecar, &grant, "keep=1ms&done=true").status, 204);
-    sidecar.eventually("the mark expires", |sidecar| {
-        start_run(sidecar, &body).status == 200
+    wait_until("the mark expires", || {
+        start_run(&sidecar, &body).status == 200
     });
 }
 
@@ -145,9 +148,7 @@ fn forgetting_takes_the_lock_and_lets_the_occurrence_run_again() {
 
     let mut waiting = sidecar.connect();
     waiting.send(format_request("DELETE", &format!("{JOB}?wait=30s"), "", ""));
-    sidecar.eventually("the request waits", |sidecar| {
-        sidecar.waiter_count("p") == 1
-    });
+    wait_until("the request waits", || sidecar.waiter_count("p") == 1);
     release(&sidecar, &holder, "done=false");
     assert_eq!(waiting.read_response().json()["forgotten"], 1);
 

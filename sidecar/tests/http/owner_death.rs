@@ -5,11 +5,15 @@
 
 use std::{io::Write, net::TcpStream, os::unix::net::UnixStream, time::Duration};
 
-use pawl_fixtures::sidecar::{
-    TEST_TIMEOUT, TestSidecar, policy_dir_argument,
-    raw::{RawConnection, format_request},
+use pawl_fixtures::{
+    sidecar::{
+        TEST_TIMEOUT, TestSidecar, policy_dir_argument,
+        raw::{RawConnection, format_request},
+    },
+    wait::wait_until,
 };
 use pawl_kit::clock::Clock;
+use rustix::process::Signal;
 use serde_json::Value;
 
 const SHORT_TTL_BODY: &str = "{\"ttl\":\"2s\"}";
@@ -72,7 +76,7 @@ fn lease_whose_grant_was_never_read_expires_after_its_ttl() {
         drop(socket);
 
         let reported_expiry = Duration::from_millis(grant["expiresInMs"].as_u64().unwrap());
-        sidecar.eventually("the lease ends", |sidecar| !is_held(sidecar, key));
+        wait_until("the lease ends", || !is_held(&sidecar, key));
         let held_for = clock.now().saturating_since(start);
         assert!(held_for >= reported_expiry, "{key}: {held_for:?}");
         assert!(held_for < Duration::from_secs(5), "{key}: {held_for:?}");
@@ -137,7 +141,7 @@ fn a_lease_ends_when_every_connection_with_its_grant_was_reset() {
     );
 
     drop(second);
-    sidecar.eventually("the lease ends", |sidecar| !is_held(sidecar, "twice"));
+    wait_until("the lease ends", || !is_held(&sidecar, "twice"));
 
     // Here the retry starts only after the first connection was reset.
     drop(acquire_without_reading(
@@ -150,7 +154,7 @@ fn a_lease_ends_when_every_connection_with_its_grant_was_reset() {
         "late",
         "Idempotency-Key: b\r\n",
     ));
-    sidecar.eventually("the lease ends", |sidecar| !is_held(sidecar, "late"));
+    wait_until("the lease ends", || !is_held(&sidecar, "late"));
 }
 
 /// The later requests were sent before the sidecar wrote the grant, so they do not prove that the
@@ -166,7 +170,7 @@ fn pipelined_request_does_not_prove_that_an_earlier_grant_was_read() {
 
     drop(send_without_reading(&sidecar, &requests, 3));
     for key in ["one", "two"] {
-        sidecar.eventually("the lease ends", |sidecar| !is_held(sidecar, key));
+        wait_until("the lease ends", || !is_held(&sidecar, key));
     }
 
     // The same applies if the second request is still waiting when the caller dies.
@@ -174,11 +178,9 @@ fn pipelined_request_does_not_prove_that_an_earlier_grant_was_read() {
     let wait_request = format_request("POST", "/v1/locks/p/held", "", "{\"wait\":\"1m\"}");
     let granted_request = format_request("POST", "/v1/locks/p/three", "", SHORT_TTL_BODY);
     let (socket, _) = send_without_reading(&sidecar, &[granted_request, wait_request], 1);
-    sidecar.eventually("the caller is queued", |sidecar| {
-        sidecar.waiter_count("p") == 1
-    });
+    wait_until("the caller is queued", || sidecar.waiter_count("p") == 1);
     drop(socket);
-    sidecar.eventually("the lease ends", |sidecar| !is_held(sidecar, "three"));
+    wait_until("the lease ends", || !is_held(&sidecar, "three"));
 }
 
 /// Most clients either close their connections gracefully, or keep them in a pool for later
@@ -217,7 +219,7 @@ fn a_restart_ends_a_lease_from_just_before_it_but_none_from_after_it() {
     let file = sidecar.temp_dir.path().join("policies/restarted");
     std::fs::write(file, restarted.to_string()).unwrap();
 
-    sidecar.eventually("the lease ends", |sidecar| !is_held(sidecar, "before"));
+    wait_until("the lease ends", || !is_held(&sidecar, "before"));
     assert!(is_held(&sidecar, "after"), "renewed beyond its ttl");
 }
 
@@ -241,10 +243,10 @@ fn a_grant_that_was_never_read_on_the_unix_socket_expires_after_its_ttl() {
     let mut socket = UnixStream::connect(sidecar.socket_path()).unwrap();
     let request = format_request("POST", "/v1/locks/p/k", "", SHORT_TTL_BODY);
     socket.write_all(request.as_bytes()).unwrap();
-    sidecar.eventually("the key is held", |sidecar| is_held(sidecar, "k"));
+    wait_until("the key is held", || is_held(&sidecar, "k"));
 
     drop(socket);
-    sidecar.eventually("the lease ends", |sidecar| !is_held(sidecar, "k"));
+    wait_until("the lease ends", || !is_held(&sidecar, "k"));
 }
 
 #[test]
@@ -258,7 +260,7 @@ fn the_lock_delay_follows_a_stream_that_ends_without_a_release() {
     stream.read_until(b"leaseId");
     drop(stream);
 
-    sidecar.eventually("the lock delay has begun", |sidecar| {
+    wait_until("the lock delay has begun", || {
         sidecar.call("GET", "/v1/locks/p/k", "").json()["reason"] == "lock_delay"
     });
 }
@@ -269,13 +271,13 @@ fn a_grant_whose_write_fails_expires_after_its_ttl() {
     let sidecar = start_with_unix_socket();
     let mut caller = RawConnection::connect_unix(&sidecar.socket_path());
 
-    sidecar.signal("STOP");
+    sidecar.signal(Signal::STOP);
     caller.send(format_request("POST", "/v1/locks/p/k", "", SHORT_TTL_BODY));
     drop(caller);
-    sidecar.signal("CONT");
+    sidecar.signal(Signal::CONT);
 
-    sidecar.eventually("the key is held", |sidecar| is_held(sidecar, "k"));
-    sidecar.eventually("the lease ends", |sidecar| !is_held(sidecar, "k"));
+    wait_until("the key is held", || is_held(&sidecar, "k"));
+    wait_until("the lease ends", || !is_held(&sidecar, "k"));
 }
 
 /// A grant that counted as delivered would keep the key for its ttl, or for the lock delay.
@@ -293,9 +295,7 @@ fn an_empty_line_does_not_hide_a_disconnect_that_races_with_the_grant() {
             headers,
             r#"{"wait":"20s"}"#,
         ));
-        sidecar.eventually("the caller is queued", |sidecar| {
-            sidecar.waiter_count("p") == 1
-        });
+        wait_until("the caller is queued", || sidecar.waiter_count("p") == 1);
 
         // The sidecar sees the line first, and the socket stays readable from then on.
         leaving.send("\r\n");
@@ -317,10 +317,10 @@ fn a_run_is_marked_although_its_owner_does_not_wait_for_the_response() {
     let done = format!("/v1/leases/{}?done=true", run["leaseId"].as_str().unwrap());
 
     // The sidecar finds the request and the end of the connection at the same time.
-    sidecar.signal("STOP");
+    sidecar.signal(Signal::STOP);
     owner.send(format_request("DELETE", &done, "", ""));
     drop(owner);
-    sidecar.signal("CONT");
+    sidecar.signal(Signal::CONT);
 
     let repeated = sidecar.call("POST", "/v1/once/p/job", body);
     assert_eq!(repeated.problem_code(), "already_done");

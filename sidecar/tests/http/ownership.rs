@@ -1,6 +1,10 @@
 //! Who may renew or release a lease, and what happens after it has ended. Also covers draining.
 
-use pawl_fixtures::sidecar::{DEFAULT_POLICY, TestSidecar};
+use pawl_fixtures::{
+    sidecar::{DEFAULT_POLICY, TestSidecar},
+    wait::wait_until,
+};
+use rustix::process::Signal;
 use serde_json::json;
 
 #[test]
@@ -98,7 +102,7 @@ fn a_lease_that_was_lost_stays_lost() {
     let sidecar = TestSidecar::start();
     let grant = sidecar.acquire("p/k", "{\"ttl\":\"200ms\",\"renew\":\"manual\"}");
     let path = format!("/v1/leases/{}", grant["leaseId"].as_str().unwrap());
-    sidecar.eventually("the lease is lost", |sidecar| {
+    wait_until("the lease is lost", || {
         sidecar.call("GET", &path, "").status == 410
     });
 
@@ -204,11 +208,9 @@ fn acquire_during_a_drain_is_503() {
         "",
         "{\"wait\":\"30s\"}",
     ));
-    sidecar.eventually("the caller is queued", |sidecar| {
-        sidecar.waiter_count("p") == 1
-    });
+    wait_until("the caller is queued", || sidecar.waiter_count("p") == 1);
 
-    sidecar.signal("TERM");
+    sidecar.signal(Signal::TERM);
     let response = waiting.read_response();
     assert_eq!(
         (response.status, &*response.problem_code()),

@@ -3,7 +3,7 @@
 
 use std::{fs, path::PathBuf};
 
-use pawl_fixtures::sidecar::TestSidecar;
+use pawl_fixtures::{sidecar::TestSidecar, wait::wait_until};
 
 const INVALID_POLICY: &str = "apiVersion: pawl.dev/v1alpha1\nkind: LockPolicy\nmetadata: {name: wrong}\nspec: {backend: {memory: {}}, lease: {ttl: 1d}}\n";
 
@@ -17,7 +17,7 @@ fn invalid_policy_is_503_with_the_reason() {
     let directory = policy_dir(&sidecar);
     fs::write(directory.join("w.yaml"), INVALID_POLICY).unwrap();
     fs::write(directory.join("syntax.yaml"), "[").unwrap();
-    sidecar.eventually("both files are rejected", |sidecar| {
+    wait_until("both files are rejected", || {
         let status = |path| sidecar.call("GET", path, "").status;
         status("/v1/locks/wrong") == 503 && status("/v1/locks/syntax") == 503
     });
@@ -49,7 +49,7 @@ fn invalid_policy_is_503_with_the_reason() {
     assert_eq!(sidecar.call("GET", "/v1/locks/other", "").status, 404);
 
     fs::remove_file(directory.join("syntax.yaml")).unwrap();
-    sidecar.eventually("`-` refers to the remaining invalid policy", |sidecar| {
+    wait_until("`-` refers to the remaining invalid policy", || {
         sidecar.call("GET", "/v1/locks/-", "").status == 503
     });
 }
@@ -60,7 +60,7 @@ fn unreadable_policy_directory_is_503_instead_of_404() {
     assert_eq!(sidecar.call("GET", "/v1/locks/p", "").status, 404);
 
     fs::remove_dir(policy_dir(&sidecar)).unwrap();
-    sidecar.eventually("the missing directory is noticed", |sidecar| {
+    wait_until("the missing directory is noticed", || {
         sidecar.call("GET", "/v1/locks/p", "").status == 503
     });
 

@@ -1,39 +1,18 @@
 //! The sidecar as a process: startup, logs, signals, command-line modes and exit codes.
 
 use std::{
-    io::{BufRead, BufReader, Read, Write},
-    net::{SocketAddr, TcpStream},
+    io::{BufRead, BufReader},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
-    sync::mpsc,
     time::Duration,
 };
 
 use pawl_fixtures::{
-    demo::free_port,
-    sidecar::{send_signal, spawn_line_reader},
+    demo::{ChildGuard, free_port},
+    sidecar::{TEST_TIMEOUT, TestSidecar, raw::RawConnection},
+    wait::wait_for,
 };
-
-/// How long a test waits for a log line.
-const LOG_TIMEOUT: Duration = Duration::from_secs(30);
-
-/// A running sidecar, which is killed when this value is dropped.
-///
-/// Unlike `TestSidecar`, it waits only for the admin server, so tests can start it
-/// with broken policies.
-struct SidecarProcess {
-    child: Child,
-    log: mpsc::Receiver<String>,
-    admin: SocketAddr,
-}
-
-impl Drop for SidecarProcess {
-    fn drop(&mut self) {
-        // This fails only if the process has already exited.
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
+use rustix::process::Signal;
 
 /// Returns a command that starts a sidecar on free ports. It is configured through environment
 /// variables, so that a test's flags take precedence.
@@ -46,57 +25,10 @@ fn sidecar_command(policies: &Path) -> Command {
     command
 }
 
-impl SidecarProcess {
-    fn start(mut command: Command) -> Self {
-        let mut child = command.stderr(Stdio::piped()).spawn().unwrap();
-        let log = spawn_line_reader(child.stderr.take().unwrap());
-
-        let admin = wait_for_log(&log, "admin server listening");
-        let admin = admin
-            .split("address=")
-            .nth(1)
-            .unwrap()
-            .trim()
-            .parse()
-            .unwrap();
-
-        Self { child, log, admin }
-    }
-
-    /// Sends a `GET` to the admin server, and returns the status and the body.
-    fn get(&self, path: &str) -> (u16, String) {
-        let mut stream = TcpStream::connect(self.admin).unwrap();
-        write!(stream, "GET {path} HTTP/1.1\r\nHost: localhost\r\n\r\n").unwrap();
-
-        let mut response = String::new();
-        stream.read_to_string(&mut response).unwrap();
-
-        let status = response.split(' ').nth(1).unwrap().parse().unwrap();
-        let (_, body) = response.split_once("\r\n\r\n").unwrap();
-        (status, body.to_owned())
-    }
-
-    /// Like [`Self::get`], but returns only the status.
-    fn get_status(&self, path: &str) -> u16 {
-        let (status, _) = self.get(path);
-        status
-    }
-
-    fn signal(&self, name: &str) {
-        send_signal(&self.child, name);
-    }
-}
-
-/// Waits for a log line that contains `text`, and returns it. Earlier lines are discarded.
-fn wait_for_log(log: &mpsc::Receiver<String>, text: &str) -> String {
-    loop {
-        let line = log
-            .recv_timeout(LOG_TIMEOUT)
-            .unwrap_or_else(|_| panic!("{text} was not logged"));
-        if line.contains(text) {
-            return line;
-        }
-    }
+/// Sends a `GET` to the admin server, and returns the status and the body.
+fn admin_get(sidecar: &TestSidecar, path: &str) -> (u16, String) {
+    let response = RawConnection::connect(sidecar.admin).call("GET", path, "");
+    (response.status, response.body)
 }
 
 /// Creates a temporary directory with the given `(file name, content)` pairs.
@@ -113,13 +45,13 @@ const MEMORY_POLICY: &str = "apiVersion: pawl.dev/v1alpha1\nkind: LockPolicy\nme
 #[test]
 fn sigterm_causes_a_clean_exit() {
     let dir = policy_dir(&[("p.yaml", MEMORY_POLICY)]);
-    let mut sidecar = SidecarProcess::start(sidecar_command(dir.path()));
-    wait_for_log(&sidecar.log, "policy loaded");
-    assert_eq!(sidecar.get_status("/livez"), 200);
+    let mut sidecar = TestSidecar::start_command(sidecar_command(dir.path()));
+    sidecar.wait_for_log("policy loaded");
+    assert_eq!(admin_get(&sidecar, "/livez").0, 200);
 
-    sidecar.signal("TERM");
-    assert_eq!(sidecar.child.wait().unwrap().code(), Some(0));
-    wait_for_log(&sidecar.log, "draining locks");
+    sidecar.signal(Signal::TERM);
+    assert_eq!(sidecar.process.wait().unwrap().code(), Some(0));
+    sidecar.wait_for_log("draining locks");
 }
 
 #[test]
@@ -127,10 +59,10 @@ fn a_subdirectory_with_policies_is_reported_and_the_others_are_served() {
     let dir = policy_dir(&[("p.yaml", MEMORY_POLICY)]);
     std::fs::create_dir(dir.path().join("team")).unwrap();
     std::fs::write(dir.path().join("team/q.yaml"), MEMORY_POLICY).unwrap();
-    let sidecar = SidecarProcess::start(sidecar_command(dir.path()));
+    let sidecar = TestSidecar::start_command(sidecar_command(dir.path()));
 
-    wait_for_log(&sidecar.log, "policy loaded");
-    let line = wait_for_log(&sidecar.log, "subdirectories are not read");
+    sidecar.wait_for_log("policy loaded");
+    let line = sidecar.wait_for_log("subdirectories are not read");
     assert!(line.contains("team/"), "{line}");
 }
 
@@ -154,22 +86,22 @@ fn startup_fails_if_the_cli_cannot_be_copied() {
 fn invalid_policies_and_unreachable_backends_do_not_prevent_startup() {
     let redis = MEMORY_POLICY.replace("memory: {}", "redis: {url: \"redis://127.0.0.1:1\"}");
     let dir = policy_dir(&[("bad.yaml", "spec: ["), ("p.yaml", &redis)]);
-    let sidecar = SidecarProcess::start(sidecar_command(dir.path()));
-    wait_for_log(&sidecar.log, "ignoring the policy file");
-    wait_for_log(&sidecar.log, "the backend is not ready");
+    let sidecar = TestSidecar::start_command(sidecar_command(dir.path()));
+    sidecar.wait_for_log("ignoring the policy file");
+    sidecar.wait_for_log("the backend is not ready");
 
-    let (status, body) = sidecar.get("/readyz");
+    let (status, body) = admin_get(&sidecar, "/readyz");
     assert_eq!(status, 200, "{body}");
     assert!(
         body.contains(r#""name":"policy/p","reason":"Unreachable"#),
         "{body}"
     );
 
-    let (status, body) = sidecar.get("/status");
+    let (status, body) = admin_get(&sidecar, "/status");
     assert_eq!(status, 200);
     assert!(body.contains(r#""file":"bad.yaml""#), "{body}");
 
-    let (_, metrics) = sidecar.get("/metrics");
+    let (_, metrics) = admin_get(&sidecar, "/metrics");
     let error_metric = r#"pawl_backend_errors_total{backend="redis",operation="check",policy="p",reason="connection"}"#;
     assert!(metrics.contains(error_metric), "{metrics}");
 }
@@ -177,10 +109,10 @@ fn invalid_policies_and_unreachable_backends_do_not_prevent_startup() {
 #[test]
 fn a_missing_directory_is_not_an_error() {
     let dir = tempfile::tempdir().unwrap();
-    let sidecar = SidecarProcess::start(sidecar_command(&dir.path().join("later")));
-    wait_for_log(&sidecar.log, "cannot read");
+    let sidecar = TestSidecar::start_command(sidecar_command(&dir.path().join("later")));
+    sidecar.wait_for_log("cannot read");
 
-    let (status, body) = sidecar.get("/readyz");
+    let (status, body) = admin_get(&sidecar, "/readyz");
     assert_eq!(status, 200, "{body}");
     assert!(
         body.contains(r#""name":"policies","reason":"cannot read the policy dir"#),
@@ -191,8 +123,8 @@ fn a_missing_directory_is_not_an_error() {
     let path = dir.path().join("later");
     std::fs::create_dir(&path).unwrap();
     std::fs::write(path.join("p.yaml"), MEMORY_POLICY).unwrap();
-    wait_for_log(&sidecar.log, "policy loaded");
-    let (_, body) = sidecar.get("/readyz");
+    sidecar.wait_for_log("policy loaded");
+    let (_, body) = admin_get(&sidecar, "/readyz");
     assert!(!body.contains("cannot read"), "{body}");
 }
 
@@ -204,21 +136,21 @@ fn sighup_reloads_the_policies_and_user_signals_are_ignored() {
     let elsewhere = policy_dir(&[("p.yaml", MEMORY_POLICY)]);
     let file = elsewhere.path().join("p.yaml");
     std::os::unix::fs::symlink(&file, dir.path().join("p.yaml")).unwrap();
-    let mut sidecar = SidecarProcess::start(sidecar_command(dir.path()));
-    wait_for_log(&sidecar.log, "policy loaded");
+    let mut sidecar = TestSidecar::start_command(sidecar_command(dir.path()));
+    sidecar.wait_for_log("policy loaded");
 
-    for signal in ["USR1", "USR2"] {
+    for signal in [Signal::USR1, Signal::USR2] {
         sidecar.signal(signal);
     }
 
     std::fs::write(&file, format!("{MEMORY_POLICY}# changed\n")).unwrap();
-    sidecar.signal("HUP");
-    wait_for_log(&sidecar.log, "policy loaded");
-    wait_for_log(&sidecar.log, "reloaded the policies");
+    sidecar.signal(Signal::HUP);
+    sidecar.wait_for_log("policy loaded");
+    sidecar.wait_for_log("reloaded the policies");
 
-    assert_eq!(sidecar.get_status("/livez"), 200);
-    sidecar.signal("TERM");
-    assert_eq!(sidecar.child.wait().unwrap().code(), Some(0));
+    assert_eq!(admin_get(&sidecar, "/livez").0, 200);
+    sidecar.signal(Signal::TERM);
+    assert_eq!(sidecar.process.wait().unwrap().code(), Some(0));
 }
 
 /// A program that takes a Linux file lease (`F_SETLEASE`). Opening the file then blocks, as it
@@ -261,9 +193,9 @@ fn fifos_and_deeply_nested_files_do_not_block_other_policies() {
             .success()
     );
 
-    let sidecar = SidecarProcess::start(sidecar_command(dir.path()));
-    wait_for_log(&sidecar.log, "policy loaded");
-    let (_, body) = sidecar.get("/status");
+    let sidecar = TestSidecar::start_command(sidecar_command(dir.path()));
+    sidecar.wait_for_log("policy loaded");
+    let (_, body) = admin_get(&sidecar, "/status");
     assert!(body.contains("nested too deeply"), "{body}");
     assert!(body.contains("not a regular file"), "{body}");
 }
@@ -274,8 +206,8 @@ fn hanging_file_system_delays_neither_readiness_nor_shutdown() {
     let dir = tempfile::tempdir_in("/dev/shm").unwrap();
     let file = dir.path().join("p.yaml");
     std::fs::write(&file, MEMORY_POLICY).unwrap();
-    let mut sidecar = SidecarProcess::start(sidecar_command(dir.path()));
-    wait_for_log(&sidecar.log, "policy loaded");
+    let mut sidecar = TestSidecar::start_command(sidecar_command(dir.path()));
+    sidecar.wait_for_log("policy loaded");
 
     let build_dir = tempfile::tempdir().unwrap();
     let mut holder = Command::new(compile(build_dir.path(), FILE_LEASE_SOURCE))
@@ -289,14 +221,14 @@ fn hanging_file_system_delays_neither_readiness_nor_shutdown() {
     BufReader::new(out).read_line(&mut line).unwrap();
     assert_eq!(line, "held\n");
 
-    sidecar.signal("HUP");
-    wait_for_log(&sidecar.log, "keeping the current policies");
-    assert_eq!(sidecar.get_status("/readyz"), 200);
+    sidecar.signal(Signal::HUP);
+    sidecar.wait_for_log("keeping the current policies");
+    assert_eq!(admin_get(&sidecar, "/readyz").0, 200);
 
     let clock = pawl_kit::clock::Clock::system();
     let start = clock.now();
-    sidecar.signal("TERM");
-    assert_eq!(sidecar.child.wait().unwrap().code(), Some(0));
+    sidecar.signal(Signal::TERM);
+    assert_eq!(sidecar.process.wait().unwrap().code(), Some(0));
     let elapsed = clock.now().saturating_since(start);
     assert!(elapsed < Duration::from_secs(3), "{elapsed:?}");
 
@@ -426,9 +358,9 @@ fn an_empty_variable_counts_as_unset() {
         command.env(name, "");
     }
 
-    let sidecar = SidecarProcess::start(command);
-    wait_for_log(&sidecar.log, "policy loaded");
-    assert_eq!(sidecar.get_status("/readyz"), 200);
+    let sidecar = TestSidecar::start_command(command);
+    sidecar.wait_for_log("policy loaded");
+    assert_eq!(admin_get(&sidecar, "/readyz").0, 200);
 }
 
 /// A misspelled level would otherwise be parsed as a filter for a module of that name, which would
@@ -478,7 +410,7 @@ fn token_file_is_written_before_the_sidecar_listens() {
     let mut command = sidecar_command(dir.path());
     command.arg("--token-file").arg(&token);
 
-    let _sidecar = SidecarProcess::start(command);
+    let _sidecar = TestSidecar::start_command(command);
     assert_eq!(std::fs::read_to_string(token).unwrap().len(), 64);
 }
 
@@ -504,7 +436,7 @@ fn probe_waits_for_the_sidecar_and_explains_why_it_is_not_ready() {
     let early = spawn_probe(&admin);
     let mut command = sidecar_command(dir.path());
     command.env("PAWL_ADMIN", &admin);
-    let sidecar = SidecarProcess::start(command);
+    let sidecar = TestSidecar::start_command(command);
     let early = early.wait_with_output().unwrap();
     assert_eq!(early.status.code(), Some(0), "{early:?}");
 
@@ -531,23 +463,12 @@ fn blocked_event_loop_exits_with_70() {
         std::fs::write(dir.path().join(format!("{n}.yaml")), "spec: [").unwrap();
     }
 
-    let mut child = sidecar_command(dir.path())
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let mut waited = Duration::ZERO;
-    let status = loop {
-        if let Some(status) = child.try_wait().unwrap() {
-            break status;
-        }
-        if waited > 3 * LOG_TIMEOUT {
-            child.kill().unwrap();
-            child.wait().unwrap();
-            panic!("the sidecar is still running");
-        }
-        std::thread::sleep(Duration::from_millis(100));
-        waited += Duration::from_millis(100);
-    };
+    let mut command = sidecar_command(dir.path());
+    let mut child = ChildGuard(command.stderr(Stdio::piped()).spawn().unwrap());
+    let status = wait_for("the watchdog")
+        .within(3 * TEST_TIMEOUT)
+        .every(Duration::from_millis(100))
+        .block_until_ok(|| child.0.try_wait().unwrap().ok_or("running"));
 
     assert_eq!(status.code(), Some(70));
 }

@@ -2,9 +2,12 @@
 
 use std::time::Duration;
 
-use pawl_fixtures::sidecar::{
-    TestSidecar,
-    raw::{HttpResponse, RawConnection, format_request},
+use pawl_fixtures::{
+    sidecar::{
+        TestSidecar,
+        raw::{HttpResponse, RawConnection, format_request},
+    },
+    wait::wait_until,
 };
 
 /// Sends a request that must be rejected, and returns the status and the problem code. Asserts that
@@ -461,9 +464,7 @@ fn pipelined_request_does_not_overtake_a_waiting_one() {
             + &format_request("GET", "/v1/locks/p/other", "", ""),
     );
 
-    sidecar.eventually("the caller is queued", |sidecar| {
-        sidecar.waiter_count("p") == 1
-    });
+    wait_until("the caller is queued", || sidecar.waiter_count("p") == 1);
     assert!(connection.is_silent_for(Duration::from_millis(200)));
 
     assert_eq!(

@@ -5,6 +5,7 @@ use std::{fs, net::TcpListener, process::Command};
 use pawl_fixtures::{
     secrets::{SECRET, assert_not_quoted, malformed_kubeconfigs, malformed_pem_files},
     sidecar::{TestSidecar, raw::RawConnection},
+    wait::wait_until,
 };
 
 /// Runs `--check --check-backends` on the policy `p` with this `backend`, and returns the report.
@@ -91,7 +92,7 @@ fn everything_said(backend: &str, variables: &[(&str, &str)]) -> String {
 
     let refusal = sidecar.call("POST", "/v1/locks/default/a", "");
     assert_eq!(refusal.status, 503, "{refusal:?}");
-    sidecar.eventually("the status has the error", |sidecar| {
+    wait_until("the status has the error", || {
         let status = RawConnection::connect(sidecar.admin).call("GET", "/status", "");
         status.body.contains("\"message\"")
     });

@@ -2,10 +2,14 @@
 
 use std::time::Duration;
 
-use pawl_fixtures::sidecar::{
-    DEFAULT_POLICY, TestSidecar,
-    raw::{RawConnection, format_request},
+use pawl_fixtures::{
+    sidecar::{
+        DEFAULT_POLICY, TestSidecar,
+        raw::{RawConnection, format_request},
+    },
+    wait::wait_until,
 };
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use crate::owner_death::start_with_unix_socket;
@@ -106,7 +110,7 @@ fn a_lease_lives_as_long_as_its_stream() {
     let clock = pawl_kit::clock::Clock::system();
     let start = clock.now();
     connection.disconnect();
-    sidecar.eventually("the key is released", |sidecar| !is_held(sidecar, "k"));
+    wait_until("the key is released", || !is_held(&sidecar, "k"));
     assert!(clock.now().saturating_since(start) < Duration::from_secs(1));
 }
 
@@ -173,9 +177,7 @@ fn closing_a_waiting_stream_removes_its_waiter() {
     assert_eq!(sidecar.waiter_count("p"), 1);
 
     drop(connection);
-    sidecar.eventually("the queue is empty", |sidecar| {
-        sidecar.waiter_count("p") == 0
-    });
+    wait_until("the queue is empty", || sidecar.waiter_count("p") == 0);
 }
 
 #[test]
@@ -353,7 +355,7 @@ fn a_stream_with_manual_renewal_ends_when_its_owner_stops_renewing() {
 
     assert_eq!((renewals, reason), (5, json!("not_renewed")));
     assert_eq!(read_event_name(&mut connection), "end");
-    sidecar.eventually("the key is free", |sidecar| !is_held(sidecar, "k"));
+    wait_until("the key is free", || !is_held(&sidecar, "k"));
 }
 
 #[test]
@@ -368,8 +370,8 @@ fn several_keys_can_be_held_by_one_stream() {
     assert!(is_held(&sidecar, "a") && is_held(&sidecar, "b"));
 
     drop(connection);
-    sidecar.eventually("both are released", |sidecar| {
-        !is_held(sidecar, "a") && !is_held(sidecar, "b")
+    wait_until("both are released", || {
+        !is_held(&sidecar, "a") && !is_held(&sidecar, "b")
     });
 }
 
@@ -421,7 +423,7 @@ fn a_drain_sends_lost() {
     let mut connection = open_stream(&sidecar, "/v1/locks/p/k", "");
     assert_eq!(read_event_name(&mut connection), "granted");
 
-    sidecar.signal("TERM");
+    sidecar.signal(Signal::TERM);
     let (name, data) = read_event(&mut connection);
     assert_eq!((&*name, &data["reason"]), ("lost", &json!("draining")));
     assert_eq!(read_event_name(&mut connection), "end");
@@ -439,7 +441,7 @@ fn a_watched_lease_keeps_its_key_after_lost_until_it_is_released() {
     connection.send(format_request("GET", &path, "", ""));
     expect_stream_head(&mut connection);
 
-    sidecar.signal("TERM");
+    sidecar.signal(Signal::TERM);
     while read_event_name(&mut connection) != "lost" {}
 
     // The sidecar exits as soon as it has freed the key.
@@ -480,9 +482,7 @@ fn idle_limit_does_not_apply_while_a_stream_is_open() {
     let grant = sidecar.acquire("p/forgotten", "{\"ttl\":\"2s\"}");
     let path = format!("/v1/leases/{}", grant["leaseId"].as_str().unwrap());
 
-    sidecar.eventually("the idle lease ends", |sidecar| {
-        !is_held(sidecar, "forgotten")
-    });
+    wait_until("the idle lease ends", || !is_held(&sidecar, "forgotten"));
     assert_eq!(sidecar.call("GET", &path, "").json()["reason"], "idle");
     assert!(is_held(&sidecar, "stream"));
 }
@@ -543,7 +543,7 @@ fn an_owner_that_reads_nothing_keeps_its_lease() {
     assert_eq!(other.call("GET", &lease, "").status, 200);
 
     drop(owner);
-    sidecar.eventually("the lease is released", |sidecar| {
+    wait_until("the lease is released", || {
         sidecar.call("GET", &lease, "").status == 410
     });
 }

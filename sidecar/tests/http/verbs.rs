@@ -2,10 +2,14 @@
 
 use std::time::Duration;
 
-use pawl_fixtures::sidecar::{
-    DEFAULT_POLICY, TestSidecar, policy_dir_argument,
-    raw::{RawConnection, format_request},
+use pawl_fixtures::{
+    sidecar::{
+        DEFAULT_POLICY, TestSidecar, policy_dir_argument,
+        raw::{RawConnection, format_request},
+    },
+    wait::wait_until,
 };
+use rustix::process::Signal;
 use serde_json::json;
 
 const WAIT_BODY: &str = "{\"wait\":\"1m\"}";
@@ -157,7 +161,7 @@ fn multi_key_acquire_is_all_or_nothing() {
         (response.status, &response.json()["key"]),
         (423, &json!("b"))
     );
-    sidecar.eventually("x is free", |sidecar| {
+    wait_until("x is free", || {
         sidecar.call("GET", "/v1/locks/p/x", "").json()["held"] == false
     });
 
@@ -212,9 +216,7 @@ fn the_list_shows_leases_holds_and_waiters() {
     sidecar.acquire("p/k", "{\"owner\":\"me\"}");
     let mut waiting = sidecar.connect();
     waiting.send(format_request("POST", "/v1/locks/p/k", "", WAIT_BODY));
-    sidecar.eventually("the caller is queued", |sidecar| {
-        sidecar.waiter_count("p") == 1
-    });
+    wait_until("the caller is queued", || sidecar.waiter_count("p") == 1);
 
     let list = sidecar.call("GET", "/v1/locks/p", "").json();
 
@@ -239,9 +241,7 @@ fn a_waiter_is_served_when_the_key_is_released() {
     let first = sidecar.acquire("p/k", "");
     let mut waiting = sidecar.connect();
     waiting.send(format_request("POST", "/v1/locks/p/k", "", WAIT_BODY));
-    sidecar.eventually("the caller is queued", |sidecar| {
-        sidecar.waiter_count("p") == 1
-    });
+    wait_until("the caller is queued", || sidecar.waiter_count("p") == 1);
 
     assert_eq!(
         sidecar
@@ -268,20 +268,14 @@ fn disconnected_waiter_is_removed_within_a_second() {
     let mut leaving = sidecar.connect();
     leaving.send(format_request("POST", "/v1/locks/p/k", "", WAIT_BODY));
     let mut staying = sidecar.connect();
-    sidecar.eventually("the caller is queued", |sidecar| {
-        sidecar.waiter_count("p") == 1
-    });
+    wait_until("the caller is queued", || sidecar.waiter_count("p") == 1);
     staying.send(format_request("POST", "/v1/locks/p/k", "", WAIT_BODY));
-    sidecar.eventually("both callers are queued", |sidecar| {
-        sidecar.waiter_count("p") == 2
-    });
+    wait_until("both callers are queued", || sidecar.waiter_count("p") == 2);
 
     let clock = pawl_kit::clock::Clock::system();
     let start = clock.now();
     leaving.disconnect();
-    sidecar.eventually("one waiter is removed", |sidecar| {
-        sidecar.waiter_count("p") == 1
-    });
+    wait_until("one waiter is removed", || sidecar.waiter_count("p") == 1);
     let elapsed = clock.now().saturating_since(start);
     assert!(elapsed < Duration::from_secs(1), "{elapsed:?}");
 
@@ -301,17 +295,13 @@ fn disconnect_is_detected_behind_pipelined_requests() {
     sidecar.acquire("p/k", "");
     let mut leaving = sidecar.connect();
     leaving.send(format_request("POST", "/v1/locks/p/k", "", WAIT_BODY));
-    sidecar.eventually("the caller is queued", |sidecar| {
-        sidecar.waiter_count("p") == 1
-    });
+    wait_until("the caller is queued", || sidecar.waiter_count("p") == 1);
 
     leaving.send(format_request("GET", "/v1/locks/p", "", "").repeat(1_000));
     assert_eq!(sidecar.waiter_count("p"), 1);
 
     drop(leaving);
-    sidecar.eventually("the queue is empty", |sidecar| {
-        sidecar.waiter_count("p") == 0
-    });
+    wait_until("the queue is empty", || sidecar.waiter_count("p") == 0);
 }
 
 /// A caller that has closed its sending half still gets a response, unless it would have to wait
@@ -333,9 +323,7 @@ fn half_closed_caller_gets_a_response_but_cannot_wait() {
         .send(format_request("POST", "/v1/locks/p/k", "", WAIT_BODY))
         .shutdown_write()
         .assert_closed();
-    sidecar.eventually("the queue is empty", |sidecar| {
-        sidecar.waiter_count("p") == 0
-    });
+    wait_until("the queue is empty", || sidecar.waiter_count("p") == 0);
 }
 
 /// A grant that races with the caller's disconnect must not keep the key (invariant: Cancellation).
@@ -349,15 +337,13 @@ fn grant_that_races_with_a_disconnect_is_released() {
         let mut releaser = sidecar.connect();
         let mut leaving = sidecar.connect();
         leaving.send(format_request("POST", "/v1/locks/p/k", "", WAIT_BODY));
-        sidecar.eventually("the caller is queued", |sidecar| {
-            sidecar.waiter_count("p") == 1
-        });
+        wait_until("the caller is queued", || sidecar.waiter_count("p") == 1);
 
         // Suspend the sidecar, so that it sees the release and the disconnect at the same time.
-        sidecar.signal("STOP");
+        sidecar.signal(Signal::STOP);
         releaser.send(format_request("DELETE", &path, "", ""));
         leaving.disconnect();
-        sidecar.signal("CONT");
+        sidecar.signal(Signal::CONT);
         assert_eq!(releaser.read_response().status, 204);
 
         let next = sidecar.acquire("p/k", "{\"wait\":\"1s\"}");
@@ -391,16 +377,12 @@ fn unix_socket_serves_the_api_for_any_valid_host() {
 
     let mut waiting = RawConnection::connect_unix(&sidecar.socket_path());
     waiting.send(format_request("POST", "/v1/locks/p/k", "", WAIT_BODY));
-    sidecar.eventually("the caller is queued", |sidecar| {
-        sidecar.waiter_count("p") == 1
-    });
+    wait_until("the caller is queued", || sidecar.waiter_count("p") == 1);
     drop(waiting);
-    sidecar.eventually("the queue is empty", |sidecar| {
-        sidecar.waiter_count("p") == 0
-    });
+    wait_until("the queue is empty", || sidecar.waiter_count("p") == 0);
 
     let path = sidecar.socket_path();
-    sidecar.signal("TERM");
+    sidecar.signal(Signal::TERM);
     let mut sidecar = sidecar;
     assert_eq!(sidecar.process.wait().unwrap().code(), Some(0));
     assert!(!path.exists(), "the socket must be removed on exit");

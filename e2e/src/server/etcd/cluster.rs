@@ -1,7 +1,8 @@
 //! An etcd cluster with several members.
 
-use std::{sync::mpsc, thread, time::Duration};
+use std::{sync::mpsc, time::Duration};
 
+use pawl_fixtures::wait::wait_for;
 use serde_json::json;
 use tokio::{
     runtime,
@@ -53,12 +54,10 @@ impl EtcdCluster {
         };
         let members: Vec<_> = (0..size).map(start_member).collect();
 
-        let start = Instant::now();
         let is_serving = |member: &EtcdServer| member.log().contains(SERVING_MESSAGE);
-        while !members.iter().all(is_serving) {
-            assert!(start.elapsed() < SERVER_TIMEOUT, "there is no leader");
-            thread::sleep(Duration::from_millis(10));
-        }
+        wait_for("a leader")
+            .within(SERVER_TIMEOUT)
+            .block_until(|| members.iter().all(is_serving));
 
         Self {
             members,

@@ -2,6 +2,7 @@
 
 use std::{fs, thread, time::Duration};
 
+use pawl_fixtures::wait::wait_for;
 use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::Instant;
 
@@ -60,15 +61,12 @@ impl PostgresServer {
     pub fn kill_wal_writer(&self) {
         self.signal_wal_writer(Signal::KILL);
 
-        let start = Instant::now();
-        while !self.log().contains("reinitializing") || self.try_sql("SELECT").is_err() {
-            assert!(
-                start.elapsed() < SERVER_TIMEOUT,
-                "no recovery: {}",
-                self.log()
-            );
-            thread::sleep(Duration::from_millis(10));
-        }
+        wait_for("the recovery")
+            .within(SERVER_TIMEOUT)
+            .with_log(&|| self.log())
+            .block_until(|| {
+                self.log().contains("reinitializing") && self.try_sql("SELECT").is_ok()
+            });
     }
 
     /// Runs a client program, such as `pg_dump`, against a database as the superuser.
@@ -206,11 +204,10 @@ impl PostgresServer {
     }
 
     fn wait_for_wal_receiver(&self, status: &[&str]) {
-        let start = Instant::now();
-        while self.sql("SELECT status FROM pg_stat_wal_receiver") != status {
-            assert!(start.elapsed() < SERVER_TIMEOUT, "{}", self.log());
-            thread::sleep(Duration::from_millis(10));
-        }
+        wait_for("the status of the WAL receiver")
+            .within(SERVER_TIMEOUT)
+            .with_log(&|| self.log())
+            .block_until(|| self.sql("SELECT status FROM pg_stat_wal_receiver") == status);
     }
 
     /// Starts a base backup of this server, with further `settings`. Without a signal file, it

@@ -1,6 +1,8 @@
 //! Moves slots, and adds and removes nodes, while a Redis Cluster is in use.
 
-use super::{DISCOVERY_NODE_TIMEOUT, RedisClusterSet, RedisServer, start_node, wait_until};
+use pawl_fixtures::wait::wait_until;
+
+use super::{DISCOVERY_NODE_TIMEOUT, RedisClusterSet, RedisServer, start_node};
 
 impl RedisClusterSet {
     /// Starts migrating a slot between two shards. It stays half-migrated until

@@ -1,8 +1,9 @@
 //! An ensemble of three ZooKeeper servers.
 
-use std::{sync::mpsc, thread::sleep, time::Duration};
+use std::{sync::mpsc, time::Duration};
 
-use tokio::{runtime, time::Instant};
+use pawl_fixtures::wait::wait_for;
+use tokio::runtime;
 
 use super::{SERVER_TIMEOUT, ZookeeperServer};
 use crate::server::{
@@ -100,16 +101,11 @@ impl ZookeeperEnsemble {
     /// # Panics
     /// If no leader is elected in time.
     pub fn leader(&self) -> usize {
-        let start = Instant::now();
-        loop {
-            let is_leader = |member: &ZookeeperServer| member.mode().as_deref() == Some("leader");
-            if let Some(leader) = self.members.iter().position(is_leader) {
-                return leader;
-            }
-
-            assert!(start.elapsed() < SERVER_TIMEOUT, "there is no leader");
-            sleep(Duration::from_millis(30));
-        }
+        let is_leader = |member: &ZookeeperServer| member.mode().as_deref() == Some("leader");
+        wait_for("a leader")
+            .within(SERVER_TIMEOUT)
+            .every(Duration::from_millis(30))
+            .block_until_ok(|| self.members.iter().position(is_leader).ok_or("none"))
     }
 
     /// Isolates the first member from the others, or reconnects it.

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
 
 use super::{
-    harness::{OperatorHarness, TIMEOUT, condition},
+    harness::{OperatorHarness, condition, wait_for_operator},
     node::SimulatedNode,
 };
 
@@ -91,15 +91,12 @@ async fn a_policy_recreated_on_another_server_waits_until_all_sidecars_drop_the_
     harness
         .apply_policy("shop", "payments", &postgres_spec(2, "3s"))
         .await;
-    let start = Instant::now();
-    loop {
-        let map = maps.get("pawl-policy-payments").await.unwrap();
-        if map.data.unwrap()["payments.yaml"].contains("ttl: 3s") {
-            break;
-        }
-        assert!(start.elapsed() < TIMEOUT, "the policy was never delivered");
-        sleep(Duration::from_millis(50)).await;
-    }
+    wait_for_operator("the delivery")
+        .until(async || {
+            let map = maps.get("pawl-policy-payments").await.unwrap();
+            map.data.unwrap()["payments.yaml"].contains("ttl: 3s")
+        })
+        .await;
 
     the_location_record_is_deleted_after_the_last_lease(&harness).await;
 }
@@ -122,7 +119,9 @@ async fn late_writes_of_a_former_leader_do_not_bring_the_old_server_back() {
         .apply_policy("shop", "payments", &postgres_spec(1, "2s"))
         .await;
     // The port in the policy's URL, 1 or 2, identifies the server.
-    wait_until("delivered", async || data(CONFIG_MAP).await.contains(":1/")).await;
+    wait_for_operator("the delivery")
+        .until(async || data(CONFIG_MAP).await.contains(":1/"))
+        .await;
     let second = harness.start_operator("pawl-operator-b");
 
     // The proxy withholds two writes of the first leader: an update of the ConfigMap, and then its
@@ -131,17 +130,15 @@ async fn late_writes_of_a_former_leader_do_not_bring_the_old_server_back() {
     harness
         .apply_policy("shop", "payments", &postgres_spec(1, "3s"))
         .await;
-    wait_until("withheld the update", async || {
-        !proxy.withheld_writes().is_empty()
-    })
-    .await;
+    wait_for_operator("the withheld update")
+        .until(async || !proxy.withheld_writes().is_empty())
+        .await;
     let delete_params = DeleteParams::default();
     maps.delete(CONFIG_MAP, &delete_params).await.unwrap();
     let withheld_before = proxy.withheld_writes().len();
-    wait_until("withheld the creation", async || {
-        proxy.withheld_writes().len() > withheld_before
-    })
-    .await;
+    wait_for_operator("the withheld creation")
+        .until(async || proxy.withheld_writes().len() > withheld_before)
+        .await;
 
     // The second operator takes over, and the policy moves to another server.
     first.process.signal(Signal::TERM);
@@ -150,7 +147,9 @@ async fn late_writes_of_a_former_leader_do_not_bring_the_old_server_back() {
     harness
         .apply_policy("shop", "payments", &postgres_spec(2, "2s"))
         .await;
-    wait_until("moved", async || data(CONFIG_MAP).await.contains(":2/")).await;
+    wait_for_operator("the move")
+        .until(async || data(CONFIG_MAP).await.contains(":2/"))
+        .await;
 
     // The withheld writes arrive now, and both conflict.
     let as_operator = harness.operator_client();
@@ -178,15 +177,6 @@ async fn late_writes_of_a_former_leader_do_not_bring_the_old_server_back() {
     assert_eq!((accepted, data(CONFIG_MAP).await.as_str()), (1, "null"));
 }
 
-/// Polls until the condition holds. `description` names the expected state in the panic message.
-async fn wait_until(description: &str, predicate: impl AsyncFn() -> bool) {
-    let start = Instant::now();
-    while !predicate().await {
-        assert!(start.elapsed() < TIMEOUT, "never {description}");
-        sleep(Duration::from_millis(20)).await;
-    }
-}
-
 /// The operator remembers where a policy stores its locks in a second ConfigMap, the location
 /// record. It deletes that record once the policy and its pods are gone, and no lease can be left.
 async fn the_location_record_is_deleted_after_the_last_lease(harness: &OperatorHarness) {
@@ -210,9 +200,7 @@ async fn the_location_record_is_deleted_after_the_last_lease(harness: &OperatorH
             .unwrap();
     }
 
-    let start = Instant::now();
-    while maps.get_opt(record).await.unwrap().is_some() {
-        assert!(start.elapsed() < TIMEOUT, "the record was never deleted");
-        sleep(Duration::from_millis(100)).await;
-    }
+    wait_for_operator("the deletion of the record")
+        .until(async || maps.get_opt(record).await.unwrap().is_none())
+        .await;
 }

@@ -17,10 +17,10 @@ use serde_json::json;
 use tokio::{
     net::TcpListener,
     task::JoinSet,
-    time::{Instant, MissedTickBehavior, interval, sleep},
+    time::{Instant, MissedTickBehavior, interval},
 };
 
-use super::harness::{NAMESPACE, OperatorHarness, TIMEOUT};
+use super::harness::{NAMESPACE, OperatorHarness, TIMEOUT, wait_for_operator};
 
 /// How many certificate rotations the test observes.
 const ROTATIONS: u32 = 3;
@@ -119,11 +119,9 @@ async fn no_review_fails_while_the_certificate_is_rotated() {
     servers.spawn(certs.run());
     servers.spawn(webhook.serve(listener, tls, std::future::pending()));
 
-    let start = Instant::now();
-    while !readiness.is_ready() {
-        assert!(start.elapsed() < TIMEOUT, "the webhook never became ready");
-        sleep(Duration::from_millis(20)).await;
-    }
+    wait_for_operator("the webhook to be ready")
+        .until(async || readiness.is_ready())
+        .await;
 
     // A review on an existing connection does not exercise the new certificate. This test relies on
     // the API server opening new connections from time to time.

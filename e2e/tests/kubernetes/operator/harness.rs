@@ -22,14 +22,22 @@ use pawl_e2e::{
         kubernetes::{ApiAccount, KubernetesOptions, KubernetesServer},
     },
 };
+use pawl_fixtures::wait::{Poller, wait_for};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
 pub(super) const NAMESPACE: &str = "pawl-system";
 /// The timeout for operations that a test does not measure. It is generous, for busy machines.
 pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
+
+/// Polls every 20 ms for up to [`TIMEOUT`].
+pub(super) fn wait_for_operator(description: &str) -> Poller<'_> {
+    wait_for(description)
+        .within(TIMEOUT)
+        .every(Duration::from_millis(20))
+}
 
 /// An API server with the chart `pawl` installed.
 pub(super) struct OperatorHarness {
@@ -200,7 +208,7 @@ impl OperatorHarness {
         predicate: impl Fn(&Value) -> bool,
     ) -> (Value, Duration) {
         let start = Instant::now();
-        loop {
+        let check = async || {
             let policy = self
                 .policies(namespace)
                 .get(name)
@@ -208,11 +216,13 @@ impl OperatorHarness {
                 .expect("the policy exists");
             let status = serde_json::to_value(&policy.status).expect("valid JSON");
             if predicate(&status) {
-                return (status, start.elapsed());
+                Ok(status)
+            } else {
+                Err(status)
             }
-            assert!(start.elapsed() < TIMEOUT, "never {description}: {status:#}");
-            sleep(Duration::from_millis(20)).await;
-        }
+        };
+        let status = wait_for_operator(description).until_ok(check).await;
+        (status, start.elapsed())
     }
 }
 
@@ -272,18 +282,18 @@ pub(super) struct OperatorProcess {
 impl OperatorProcess {
     /// Waits until the readiness probe succeeds.
     pub(super) async fn wait_until_ready(&self) {
-        let start = Instant::now();
-        loop {
-            let response = self.admin_get("/readyz").await;
-            if matches!(response, Some((StatusCode::OK, _))) {
-                return;
+        let log = || self.process.log();
+        let check = async || {
+            assert!(!self.process.has_exited(), "the operator exited: {}", log());
+            match self.admin_get("/readyz").await {
+                Some((StatusCode::OK, _)) => Ok(()),
+                other => Err(other),
             }
-
-            let log = self.process.log();
-            assert!(!self.process.has_exited(), "the operator exited: {log}");
-            assert!(start.elapsed() < TIMEOUT, "not ready: {response:?} {log}");
-            sleep(Duration::from_millis(20)).await;
-        }
+        };
+        wait_for_operator("readiness")
+            .with_log(&log)
+            .until_ok(check)
+            .await;
     }
 
     /// Sends a `GET` to the admin server. Returns `None` if the request fails or takes more than 5
@@ -320,15 +330,10 @@ impl OperatorProcess {
     }
 
     pub(super) async fn wait_until_leader(&self) {
-        let start = Instant::now();
-        while !self.is_leader().await {
-            assert!(
-                start.elapsed() < TIMEOUT,
-                "the operator never became leader: {}",
-                self.process.log()
-            );
-            sleep(Duration::from_millis(50)).await;
-        }
+        wait_for_operator("the leadership")
+            .with_log(&|| self.process.log())
+            .until(async || self.is_leader().await)
+            .await;
     }
 
     /// Sends SIGTERM and waits for the process to exit. Returns how long the shutdown took.
@@ -336,14 +341,11 @@ impl OperatorProcess {
         let start = Instant::now();
         self.process.signal(Signal::TERM);
 
-        while !self.process.has_exited() {
-            assert!(
-                start.elapsed() < TIMEOUT,
-                "the operator did not exit: {}",
-                self.process.log()
-            );
-            sleep(Duration::from_millis(10)).await;
-        }
+        wait_for("the operator to exit")
+            .within(TIMEOUT)
+            .with_log(&|| self.process.log())
+            .until(async || self.process.has_exited())
+            .await;
 
         start.elapsed()
     }

@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 use tokio::net::TcpStream;
 
 use super::{
-    harness::{OperatorHarness, OperatorProcess, TIMEOUT},
+    harness::{OperatorHarness, OperatorProcess, TIMEOUT, wait_for_operator},
     node::SimulatedNode,
 };
 
@@ -232,13 +232,10 @@ async fn a_terminating_operator_serves_reviews_while_it_lingers() {
     }
     assert!(reviewed > 2, "{reviewed} reviews");
 
-    while !operator.process.has_exited() {
-        assert!(
-            start.elapsed() < super::harness::TIMEOUT,
-            "the operator did not exit"
-        );
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    wait_for_operator("the operator to exit")
+        .within(super::harness::TIMEOUT.saturating_sub(start.elapsed()))
+        .until(async || operator.process.has_exited())
+        .await;
     assert!(
         start.elapsed() > LINGER,
         "the operator exited after {:?}",
@@ -273,14 +270,9 @@ async fn a_removed_ca_bundle_is_restored() {
         .await
         .unwrap();
 
-    let start = tokio::time::Instant::now();
-    while bundle().await != before {
-        assert!(
-            start.elapsed() < super::harness::TIMEOUT,
-            "the CA bundle was not restored"
-        );
-        tokio::time::sleep(Duration::from_millis(20)).await;
-    }
+    wait_for_operator("the CA bundle to be restored")
+        .until(async || bundle().await == before)
+        .await;
 
     check(harness.client.clone(), "default", Duration::from_secs(20))
         .await

@@ -6,9 +6,11 @@ use k8s_openapi::api::coordination::v1::Lease;
 use kube::Api;
 use rustix::process::Signal;
 use serde_json::json;
-use tokio::time::{Instant, sleep};
+use tokio::time::Instant;
 
-use super::harness::{NAMESPACE, OperatorHarness, OperatorProcess, TIMEOUT, condition};
+use super::harness::{
+    NAMESPACE, OperatorHarness, OperatorProcess, TIMEOUT, condition, wait_for_operator,
+};
 
 /// Returns the number of successful reconciliations.
 async fn reconcile_count(operator: &OperatorProcess) -> f64 {
@@ -63,15 +65,10 @@ async fn a_paused_leader_is_replaced_and_stops_writing() {
         .await;
     first.process.signal(Signal::CONT);
     assert_policy_is_accepted(&harness, "four").await;
-    let start = Instant::now();
-    while first.is_leader().await {
-        assert!(
-            start.elapsed() < TIMEOUT,
-            "the former leader still leads: {}",
-            first.process.log()
-        );
-        sleep(Duration::from_millis(20)).await;
-    }
+    wait_for_operator("the former leader to step down")
+        .with_log(&|| first.process.log())
+        .until(async || !first.is_leader().await)
+        .await;
 
     let before = reconcile_count(&first).await;
     assert_policy_is_accepted(&harness, "five").await;

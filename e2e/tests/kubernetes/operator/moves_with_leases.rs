@@ -8,7 +8,7 @@ use pawl_e2e::{
     server::redis::RedisServer,
     sidecar::{
         POLICY_NAME, SidecarProcess,
-        requests::{HttpResponse, acquire, call, retry_until_status, start_redis},
+        requests::{JsonResponse, acquire, call, retry_until_status, start_redis},
     },
 };
 use serde_json::json;
@@ -94,7 +94,7 @@ impl Shop {
     }
 }
 
-async fn try_key(sidecar: &SidecarProcess, key: &str) -> HttpResponse {
+async fn try_key(sidecar: &SidecarProcess, key: &str) -> JsonResponse {
     let path = SidecarProcess::lock_path(key);
     call(sidecar, "POST", &path, r#"{"wait":"0s"}"#).await
 }

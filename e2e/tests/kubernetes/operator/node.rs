@@ -12,13 +12,9 @@ use kube::{
 use pawl_e2e::{http::HttpConnection, sidecar::SidecarProcess};
 use serde_json::{Value, json};
 use tempfile::TempDir;
-use tokio::{
-    sync::watch,
-    task::JoinSet,
-    time::{Instant, sleep},
-};
+use tokio::{sync::watch, task::JoinSet, time::sleep};
 
-use super::harness::{OperatorHarness, TIMEOUT};
+use super::harness::{OperatorHarness, wait_for_operator};
 
 /// A simulated node that runs the pods of one namespace.
 pub(super) struct SimulatedNode {
@@ -170,16 +166,10 @@ impl RunningPod {
     /// Waits until the sidecar serves this generation of the policy, or, for `None`, until it no
     /// longer serves the policy.
     pub(super) async fn wait_for_generation(&self, policy: &str, generation: Option<i64>) {
-        let start = Instant::now();
-        while self.served_generation(policy).await != generation {
-            assert!(
-                start.elapsed() < TIMEOUT,
-                "{}: never served generation {generation:?}: {}",
-                self.name,
-                self.sidecar.log()
-            );
-            sleep(Duration::from_millis(20)).await;
-        }
+        wait_for_operator(&format!("{} to serve generation {generation:?}", self.name))
+            .with_log(&|| self.sidecar.log())
+            .until(async || self.served_generation(policy).await == generation)
+            .await;
     }
 }
 

@@ -10,9 +10,9 @@ use kube::{
 };
 use pawl_e2e::server::kubernetes::{ApiProxy, InjectedError};
 use serde_json::json;
-use tokio::time::{Instant, sleep};
+use tokio::time::sleep;
 
-use super::harness::{OperatorHarness, condition};
+use super::harness::{OperatorHarness, condition, wait_for_operator};
 
 /// The test replaces the custom resource definition with one that validates nothing, so that it can
 /// store invalid policies. The definition of another Pawl version might let them through too.
@@ -56,22 +56,24 @@ async fn invalid_policies_do_not_block_valid_ones() {
         let patch = Patch::Apply(object);
 
         // The server notices the two changes above with a delay.
-        let start = Instant::now();
-        while let Err(error) = raw.patch(name, &params, &patch).await {
-            assert!(start.elapsed() < Duration::from_secs(30), "{error}");
-            sleep(Duration::from_millis(20)).await;
-        }
+        wait_for_operator("the patch to be accepted")
+            .within(Duration::from_secs(30))
+            .until_ok(async || raw.patch(name, &params, &patch).await)
+            .await;
     };
 
     let wait_for_accepted = async |name: &str, expected: &str| {
-        for _ in 0..3000 {
-            let object = raw.get(name).await.unwrap();
-            if condition(&object.data["status"], "Accepted") == expected {
-                return object.data["status"].clone();
+        let check = async || {
+            let status = raw.get(name).await.unwrap().data["status"].clone();
+            if condition(&status, "Accepted") == expected {
+                Ok(status)
+            } else {
+                Err(status)
             }
-            sleep(Duration::from_millis(20)).await;
-        }
-        panic!("{name} never became {expected}");
+        };
+        wait_for_operator(&format!("{name} to become {expected}"))
+            .until_ok(check)
+            .await
     };
 
     apply("empty", json!({})).await;

@@ -5,9 +5,12 @@ use std::process::Stdio;
 use hyper::Method;
 use pawl_demo::clock;
 use pawl_demo::http::HttpClient;
-use pawl_fixtures::demo::{
-    BankProcess, ChildGuard, TIMEOUT, demo_command, free_port, sqlite_store, start_sidecar,
-    store_checks::open_store, wait_until,
+use pawl_fixtures::{
+    demo::{
+        BankProcess, ChildGuard, TIMEOUT, demo_command, free_port, sqlite_store, start_sidecar,
+        store_checks::open_store,
+    },
+    wait::wait_for,
 };
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -41,7 +44,10 @@ async fn deduct_slowly(bank: &BankProcess, user: &str, delay: &str) {
 
 async fn wait_for_stall(bank: &BankProcess) {
     let is_stalled = async || bank.get("/api/status").await.1["delayed"] == 1;
-    wait_until("the request is stalled", is_stalled).await;
+    wait_for("the request is stalled")
+        .within(TIMEOUT)
+        .until(is_stalled)
+        .await;
 }
 
 /// Deducts 100 twice on a bank without a lock, so that one write overwrites the other.
@@ -63,7 +69,10 @@ async fn hold_a_lock(bank: &BankProcess, user: &str) {
 
 async fn wait_until_ready(client: &HttpClient) {
     let responds = async || client.get("/readyz", TIMEOUT).await.is_ok();
-    wait_until("the bank responds", responds).await;
+    wait_for("the bank responds")
+        .within(TIMEOUT)
+        .until(responds)
+        .await;
 }
 
 /// Starts a bank that has exited again, on the same port.
@@ -76,12 +85,14 @@ async fn restart(bank: &mut BankProcess, store: &str, options: &[&str]) {
 
 /// Waits until the timeline has `count` samples that match `condition`.
 async fn wait_for_samples(bank: &BankProcess, count: usize, condition: impl Fn(&Value) -> bool) {
-    wait_until("the timeline has enough samples", async || {
-        let (_, timeline) = bank.get("/api/timeline").await;
-        let samples = timeline["samples"].as_array().unwrap().iter();
-        samples.filter(|sample| condition(sample)).count() >= count
-    })
-    .await;
+    wait_for("the timeline has enough samples")
+        .within(TIMEOUT)
+        .until(async || {
+            let (_, timeline) = bank.get("/api/timeline").await;
+            let samples = timeline["samples"].as_array().unwrap().iter();
+            samples.filter(|sample| condition(sample)).count() >= count
+        })
+        .await;
 }
 
 #[tokio::test]
@@ -109,16 +120,10 @@ async fn the_timeline_has_the_mode_of_a_replica_that_writes_while_it_shuts_down(
 async fn the_page_shows_lost_updates_and_lock_holders() {
     let dir = tempfile::tempdir().unwrap();
     let store = sqlite_store(dir.path());
-    let (sidecar, _process) = start_sidecar(dir.path()).await;
+    let sidecar = start_sidecar();
+    let url = sidecar.url();
     let unlocked = BankProcess::start(&store, &["--name", "<b>till-1</b>"]).await;
-    let options = [
-        "--name",
-        "till-2",
-        "--sidecar",
-        &sidecar,
-        "--lock-ttl",
-        "1m",
-    ];
+    let options = ["--name", "till-2", "--sidecar", &url, "--lock-ttl", "1m"];
     let locked = BankProcess::start(&store, &options).await;
 
     lose_an_update(&unlocked, "unlocked").await;
@@ -235,8 +240,8 @@ async fn a_chart_of_many_short_phases_has_a_key_at_any_width() {
 #[ignore = "needs Chromium"]
 async fn old_figures_look_old_and_a_notice_stays_in_view() {
     let dir = tempfile::tempdir().unwrap();
-    let (sidecar, _process) = start_sidecar(dir.path()).await;
-    let bank = BankProcess::start_with_sidecar(dir.path(), &sidecar).await;
+    let sidecar = start_sidecar();
+    let bank = BankProcess::start_with_sidecar(dir.path(), &sidecar.url()).await;
     let mut page = Browser::open(&bank.url).await;
     hold_a_lock(&bank, "ann").await;
     page.wait_for("#locks td:first-child", &["account/ann"])
@@ -269,12 +274,13 @@ async fn old_figures_look_old_and_a_notice_stays_in_view() {
 #[ignore = "needs Chromium"]
 async fn the_locks_of_a_sidecar_that_is_down_are_unknown() {
     let dir = tempfile::tempdir().unwrap();
-    let (sidecar, process) = start_sidecar(dir.path()).await;
-    let options = ["--name", "till", "--sidecar", &sidecar];
+    let sidecar = start_sidecar();
+    let url = sidecar.url();
+    let options = ["--name", "till", "--sidecar", &url];
     let bank = BankProcess::start(&sqlite_store(dir.path()), &options).await;
     let mut page = Browser::open(&bank.url).await;
 
-    drop(process);
+    drop(sidecar);
     page.wait_for("#replicas td:nth-child(4)", &["down"]).await;
 
     let note = "The locks of till are unknown while the sidecar is down.";
@@ -308,8 +314,8 @@ async fn a_narrow_window_has_every_figure() {
 #[ignore = "needs Chromium"]
 async fn a_refresh_keeps_the_selection_and_the_scroll_position() {
     let dir = tempfile::tempdir().unwrap();
-    let (sidecar, process) = start_sidecar(dir.path()).await;
-    let bank = BankProcess::start_with_sidecar(dir.path(), &sidecar).await;
+    let sidecar = start_sidecar();
+    let bank = BankProcess::start_with_sidecar(dir.path(), &sidecar.url()).await;
     let mut page = Browser::open(&bank.url).await;
     page.resize(360).await;
 
@@ -332,7 +338,7 @@ async fn a_refresh_keeps_the_selection_and_the_scroll_position() {
     page.wait_until("#locks tr", |rows| rows.len() == 1).await;
     let scroller = ".scroll:has(#locks)";
     page.map(scroller, "e.scrollLeft = 150").await;
-    drop(process);
+    drop(sidecar);
     page.wait_for("#locks tr", &[]).await;
     assert_eq!(page.map(scroller, "e.scrollLeft").await, [150]);
 }

@@ -5,8 +5,9 @@ use std::time::Duration;
 
 use pawl_demo::http::HttpClient;
 use pawl_e2e::server::redis::{RedisOptions, RedisServer};
-use pawl_fixtures::demo::{
-    BankProcess, ChildGuard, child_pids, demo_command, is_running, sqlite_store, wait_until,
+use pawl_fixtures::{
+    demo::{BankProcess, ChildGuard, TIMEOUT, child_pids, demo_command, is_running, sqlite_store},
+    wait::wait_for,
 };
 use rustix::process::Signal;
 use serde_json::json;
@@ -95,25 +96,25 @@ async fn a_sidecar_exits_with_its_bank_and_is_restarted_if_it_dies() {
             Signal::KILL,
         )
         .unwrap();
-        wait_until("a new sidecar responds", async || {
-            responds().await && !is_running(sidecar)
-        })
-        .await;
+        wait_for("a new sidecar responds")
+            .within(TIMEOUT)
+            .until(async || responds().await && !is_running(sidecar))
+            .await;
         let [restarted] = child_pids(bank.process.0.id())[..] else {
             panic!("one sidecar");
         };
 
-        wait_until("a payment succeeds", async || {
-            bank.post("/api/payment", json!({"amount": 1})).await.0 == 200
-        })
-        .await;
+        wait_for("a payment succeeds")
+            .within(TIMEOUT)
+            .until(async || bank.post("/api/payment", json!({"amount": 1})).await.0 == 200)
+            .await;
 
         bank.process.signal(signal);
         bank.process.wait().await;
-        wait_until("the bank's sidecar has exited", async || {
-            !is_running(restarted)
-        })
-        .await;
+        wait_for("the bank's sidecar has exited")
+            .within(TIMEOUT)
+            .until(async || !is_running(restarted))
+            .await;
     }
 }
 
@@ -130,12 +131,14 @@ async fn a_bank_reports_an_unavailable_redis_quickly() {
 
     let start = pawl_demo::clock::now();
     // Retry, because the sidecar may still retain the lock from the previous payment.
-    wait_until("the bank reports the outage", async || {
-        let (status, problem) = pay().await;
-        let detail = problem["detail"].as_str().unwrap_or_default();
-        status == 503 && detail.starts_with("unable to acquire lock: ")
-    })
-    .await;
+    wait_for("the bank reports the outage")
+        .within(TIMEOUT)
+        .until(async || {
+            let (status, problem) = pay().await;
+            let detail = problem["detail"].as_str().unwrap_or_default();
+            status == 503 && detail.starts_with("unable to acquire lock: ")
+        })
+        .await;
     assert!(
         start.elapsed() < Duration::from_secs(25),
         "{:?}",
@@ -158,10 +161,10 @@ async fn a_redlock_without_a_majority_is_reported_within_a_second() {
     // Use a new account for each payment, because a sidecar retains a lock that it acquires
     // repeatedly.
     let pay = async |account: u32| bank.post("/api/payment", json!({"userId": account})).await;
-    wait_until("the nodes count towards the quorum", async || {
-        pay(1).await.0 == 200
-    })
-    .await;
+    wait_for("the nodes count towards the quorum")
+        .within(TIMEOUT)
+        .until(async || pay(1).await.0 == 200)
+        .await;
 
     for node in &mut nodes[..2] {
         node.kill();
@@ -224,7 +227,10 @@ impl HoldProcess {
     }
 
     async fn wait_for_output(&self, text: &str) {
-        wait_until(text, async || self.output().contains(text)).await;
+        wait_for(text)
+            .within(TIMEOUT)
+            .until(async || self.output().contains(text))
+            .await;
     }
 }
 

@@ -5,8 +5,10 @@ use std::process::Command;
 
 use jiff::Timestamp;
 use pawl_e2e::pages::code_block;
-use pawl_fixtures::cli::{
-    CliFixture, EXIT_BUSY, EXIT_USAGE, TestProcess, WORK_SCRIPT, children, pawl_binary, wait_until,
+use pawl_fixtures::{
+    cli::{CliFixture, EXIT_BUSY, EXIT_USAGE, TestProcess, WORK_SCRIPT, children, pawl_binary},
+    sidecar::TestSidecar,
+    wait::wait_until,
 };
 use rustix::process::{Signal, kill_process};
 
@@ -16,7 +18,7 @@ use super::servers::{start_etcd, start_redis};
 struct SkewedReplica {
     fixture: CliFixture,
     ahead_minutes: usize,
-    faketime: TestProcess,
+    faketime: TestSidecar,
 }
 
 impl SkewedReplica {
@@ -33,7 +35,7 @@ impl SkewedReplica {
             faketime,
         };
 
-        replica.faketime.wait_for_output("the backend is ready");
+        replica.faketime.wait_for_log("the backend is ready");
         replica
     }
 
@@ -57,10 +59,10 @@ impl Drop for SkewedReplica {
     fn drop(&mut self) {
         // Kill the sidecar rather than `faketime`, which forwards no signals and only removes its
         // shared memory after its child has exited.
-        for sidecar in children(self.faketime.id()) {
+        for sidecar in children(self.faketime.pid()) {
             let _ = kill_process(sidecar, Signal::KILL);
         }
-        let _ = self.faketime.child.wait();
+        let _ = self.faketime.process.wait();
     }
 }
 

@@ -1,8 +1,11 @@
 //! Tests of the processes of a run that need a server, namespaces or Python.
 
-use pawl_fixtures::cli::{
-    CliFixture, EXIT_LOST, EXIT_USAGE, RECORD_TERM, TestProcess, WORK_SCRIPT, children,
-    daemon_script, eventually, find_helper, pawl_binary, wait_until,
+use pawl_fixtures::{
+    cli::{
+        CliFixture, EXIT_LOST, EXIT_USAGE, RECORD_TERM, TestProcess, WORK_SCRIPT, children,
+        daemon_script, find_helper, pawl_binary,
+    },
+    wait::wait_until,
 };
 use rustix::process::{Signal, kill_process};
 
@@ -42,7 +45,8 @@ mod user_namespaces {
         let args = ["run", "--standby", "k", "-c", line];
         let mut unshare = start_as_pid_1(&fixture, &["--mount-proc"], &args);
         fixture.wait_for_line("terms");
-        let wrapper = eventually("the wrapper", || children(unshare.id()).pop());
+        wait_until("the wrapper starts", || !children(unshare.id()).is_empty());
+        let wrapper = children(unshare.id()).pop().unwrap();
 
         // This is what `kubectl exec` leaves behind.
         let script = daemon_script("");

@@ -1,7 +1,10 @@
 //! Tests that the command never outlives its lock when a sidecar or its server fails.
 
 use pawl_e2e::server::redis::RedisServer;
-use pawl_fixtures::cli::{CliFixture, EXIT_LOST, IGNORE_TERM_SCRIPT, TestProcess};
+use pawl_fixtures::{
+    cli::{CliFixture, EXIT_LOST, IGNORE_TERM_SCRIPT, TestProcess},
+    sidecar::TestSidecar,
+};
 use rustix::process::{Signal, kill_process};
 
 use super::servers::start_redis;
@@ -11,9 +14,9 @@ use super::servers::start_redis;
 pub(crate) struct SidecarPair {
     pub(crate) local: CliFixture,
     remote: CliFixture,
-    pub(crate) sidecar: TestProcess,
+    pub(crate) sidecar: TestSidecar,
     redis: RedisServer,
-    _remote_sidecar: TestProcess,
+    _remote_sidecar: TestSidecar,
 }
 
 impl SidecarPair {
@@ -98,8 +101,9 @@ fn a_frozen_backend_is_named_as_the_cause_by_pawl_and_by_the_sidecar() {
     pair.redis.pause();
 
     wrapper.assert_exit_with(EXIT_LOST, "lost the lock on k: the backend did not respond");
-    for part in ["lost a lease", "expired", "backend_error"] {
-        pair.sidecar.wait_for_output(part);
+    let line = pair.sidecar.wait_for_log("lost a lease");
+    for part in ["expired", "backend_error"] {
+        assert!(line.contains(part), "{line}");
     }
 }
 

@@ -7,8 +7,10 @@
 
 use std::{thread, time::Duration};
 
-use pawl_fixtures::cli::{
-    CliFixture, TestProcess, eventually, find_helper, parse_pid, process_state,
+use pawl_fixtures::{
+    cli::{CliFixture, TestProcess, find_helper, parse_pid, process_state},
+    sidecar::TEST_TIMEOUT,
+    wait::wait_for,
 };
 use rand::random_range;
 use rustix::process::{Pid, Signal, kill_process};
@@ -119,18 +121,21 @@ fn inject_faults(backend: &str, key: usize, rounds: usize) {
     let mut injected = Vec::new();
     let mut newest_token = 0_u64;
     for round in 0.. {
-        let start_record = eventually("the next command starts", || {
-            for (index, wrapper) in wrappers.iter_mut().enumerate() {
-                if wrapper.child.try_wait().unwrap().is_some() {
-                    *wrapper = start(index);
+        let start_record = wait_for("the next command starts")
+            .within(TEST_TIMEOUT)
+            .block_until_ok(|| {
+                for (index, wrapper) in wrappers.iter_mut().enumerate() {
+                    if wrapper.child.try_wait().unwrap().is_some() {
+                        *wrapper = start(index);
+                    }
                 }
-            }
-            log_fixture
-                .read("starts")
-                .lines()
-                .nth(round)
-                .map(String::from)
-        });
+                log_fixture
+                    .read("starts")
+                    .lines()
+                    .nth(round)
+                    .map(String::from)
+                    .ok_or(round)
+            });
 
         assert_eq!(
             log_fixture.read("overlaps"),

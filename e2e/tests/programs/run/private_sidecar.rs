@@ -3,9 +3,12 @@
 use std::{fs, process::Command};
 
 use pawl_e2e::server::redis::RedisServer;
-use pawl_fixtures::cli::{
-    CliFixture, EXIT_BUSY, EXIT_UNAVAILABLE, EXIT_USAGE, MEMORY_BACKEND, TestProcess, WORK_SCRIPT,
-    daemon_script, find_helper, parse_pid, pawl_binary, process_state, wait_until,
+use pawl_fixtures::{
+    cli::{
+        CliFixture, EXIT_BUSY, EXIT_UNAVAILABLE, EXIT_USAGE, MEMORY_BACKEND, TestProcess,
+        WORK_SCRIPT, daemon_script, find_helper, parse_pid, pawl_binary, process_state,
+    },
+    wait::wait_until,
 };
 use rustix::process::{Pid, Signal, kill_process};
 

@@ -3,7 +3,10 @@
 
 use std::{fmt::Debug, fs, os::unix::process::ExitStatusExt};
 
-use pawl_fixtures::cli::{CliFixture, TestProcess, WORK_SCRIPT, wait_until};
+use pawl_fixtures::{
+    cli::{CliFixture, TestProcess, WORK_SCRIPT},
+    wait::wait_until,
+};
 use rustix::process::{Signal, kill_process_group};
 
 use super::{loss::SidecarPair, signals::SignalRecorder};

@@ -3,7 +3,10 @@
 use std::time::Duration;
 
 use pawl_e2e::server::redis::RedisServer;
-use pawl_fixtures::cli::{CliFixture, EXIT_UNAVAILABLE, now, wait_until};
+use pawl_fixtures::{
+    cli::{CliFixture, EXIT_UNAVAILABLE, now},
+    wait::wait_until,
+};
 
 use super::servers::start_redis;
 

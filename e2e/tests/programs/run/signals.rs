@@ -2,8 +2,9 @@
 
 use std::os::unix::process::ExitStatusExt;
 
-use pawl_fixtures::cli::{
-    CliFixture, TestProcess, find_helper, parse_pid, pawl_binary, process_state, wait_until,
+use pawl_fixtures::{
+    cli::{CliFixture, TestProcess, find_helper, parse_pid, pawl_binary, process_state},
+    wait::wait_until,
 };
 use rustix::process::{Pid, Signal, kill_process};
 

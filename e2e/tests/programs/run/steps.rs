@@ -2,8 +2,9 @@
 
 use std::fs;
 
-use pawl_fixtures::cli::{
-    CliFixture, EXIT_BUSY, EXIT_LOST, EXIT_USAGE, find_helper, process_state, wait_until,
+use pawl_fixtures::{
+    cli::{CliFixture, EXIT_BUSY, EXIT_LOST, EXIT_USAGE, find_helper, process_state},
+    wait::wait_until,
 };
 use rustix::process::{Signal, kill_process};
 

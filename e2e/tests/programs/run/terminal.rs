@@ -2,8 +2,9 @@
 
 use std::{io::Write, process::Stdio};
 
-use pawl_fixtures::cli::{
-    CliFixture, EXIT_BUSY, TestProcess, daemon_script, parse_pid, process_state, wait_until,
+use pawl_fixtures::{
+    cli::{CliFixture, EXIT_BUSY, TestProcess, daemon_script, parse_pid, process_state},
+    wait::wait_until,
 };
 use rustix::process::Signal;
 

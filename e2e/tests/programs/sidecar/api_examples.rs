@@ -10,6 +10,7 @@ use pawl_e2e::pages::code_block;
 use pawl_fixtures::{
     cli::TestProcess,
     sidecar::{DEFAULT_POLICY, TestSidecar, normalize_json},
+    wait::wait_until,
 };
 use serde_json::Value;
 
@@ -118,7 +119,7 @@ fn the_example_with_httpx_waits_holds_the_key_while_it_works_and_releases_it() {
             .stdin(Stdio::piped()),
     );
 
-    sidecar.eventually("it waits", |sidecar| sidecar.waiter_count("-") == 1);
+    wait_until("it waits", || sidecar.waiter_count("-") == 1);
     std::thread::sleep(LONG_WAIT);
     assert_eq!(example.output(), "");
 

@@ -6,6 +6,7 @@ use pawl_e2e::{chart::repo_root, pages::code_block};
 use pawl_fixtures::{
     cli::{TestProcess, pawl_binary},
     sidecar::{TestSidecar, raw::RawConnection},
+    wait::wait_until,
 };
 use serde_json::{Map, Value};
 
@@ -73,7 +74,7 @@ fn the_examples_with_curl_and_python_exclude_each_other() {
     // The added line keeps the example inside its block.
     let script = code_block("README.md", "import pawl") + "        input('!')\n";
     let python = start(&sidecar, &interpreter, &["-Buc", &script]);
-    sidecar.eventually("Python waits", |sidecar| sidecar.waiter_count("-") == 1);
+    wait_until("Python waits", || sidecar.waiter_count("-") == 1);
     assert_eq!(python.output(), "");
 
     let lease = format!("/v1/leases/{}", grant["leaseId"].as_str().unwrap());

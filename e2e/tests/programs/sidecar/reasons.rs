@@ -8,13 +8,15 @@ use pawl_e2e::{
     harness::wait_for,
     server::{
         etcd::EtcdServer,
-        latency::LatencyProxy,
         postgres::{PostgresOptions, PostgresServer},
+        proxy::TcpProxy,
         redis::RedisServer,
         redlock::RedisNodes,
     },
-    sidecar::requests::{HttpResponse, acquire, call, metric, send_request, start_redis},
-    sidecar::{POLICY_NAME, SidecarProcess},
+    sidecar::{
+        POLICY_NAME, SidecarProcess,
+        requests::{JsonResponse, acquire, call, metric, send_request, start_redis},
+    },
 };
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -37,7 +39,7 @@ fn redlock_spec(urls: impl IntoIterator<Item = String>) -> Value {
     spec
 }
 
-async fn lock(sidecar: &SidecarProcess, body: &str) -> HttpResponse {
+async fn lock(sidecar: &SidecarProcess, body: &str) -> JsonResponse {
     call(sidecar, "POST", &SidecarProcess::lock_path(KEY), body).await
 }
 
@@ -205,11 +207,11 @@ async fn a_lock_delay_is_not_a_holder() {
 }
 
 /// Starts a sidecar that is next to node `index`, and 20 ms away from the others.
-async fn start_sidecar_at(nodes: &RedisNodes, index: usize) -> (SidecarProcess, Vec<LatencyProxy>) {
+async fn start_sidecar_at(nodes: &RedisNodes, index: usize) -> (SidecarProcess, Vec<TcpProxy>) {
     let mut proxies = Vec::new();
     for (other, node) in nodes.iter().enumerate() {
         let delay = Duration::from_millis(if other == index { 0 } else { 20 });
-        proxies.push(LatencyProxy::start_with_delays(node.port(), delay, delay).await);
+        proxies.push(TcpProxy::start_with_delays(node.port(), delay, delay).await);
     }
 
     let urls = proxies

@@ -9,7 +9,7 @@ use pawl_e2e::{
         redis::{RedisOptions, RedisServer},
     },
     sidecar::SidecarProcess,
-    sidecar::requests::{HttpResponse, acquire, call, redis_spec, retry_until_status, start_redis},
+    sidecar::requests::{JsonResponse, acquire, call, redis_spec, retry_until_status, start_redis},
 };
 use serde_json::{Value, json};
 use tokio::time::sleep;
@@ -35,22 +35,21 @@ fn normalize(value: &mut Value, port: &str) {
 
 /// Asserts that the response is the problem `code`, and formats it as a section of the golden file.
 /// `port` is the backend server's port, which is masked in the output.
-fn render_problem(code: &str, port: u16, mut response: HttpResponse) -> String {
+fn render_problem(code: &str, port: u16, mut response: JsonResponse) -> String {
     assert_eq!(
         (response.status, &response.body["code"]),
         (503, &json!(code)),
         "{response:?}"
     );
-    assert!(
-        response
-            .head
-            .contains("content-type: application/problem+json"),
+    assert_eq!(
+        response.raw.header("content-type"),
+        Some("application/problem+json"),
         "{response:?}"
     );
 
     normalize(&mut response.body, &port.to_string());
     let mut text = format!("## {code}\n");
-    if response.head.contains("retry-after: ") {
+    if response.raw.header("retry-after").is_some() {
         text += "retry-after: N\n";
     }
     writeln!(
@@ -62,7 +61,7 @@ fn render_problem(code: &str, port: u16, mut response: HttpResponse) -> String {
     text
 }
 
-async fn try_lock(sidecar: &SidecarProcess) -> HttpResponse {
+async fn try_lock(sidecar: &SidecarProcess) -> JsonResponse {
     call(sidecar, "POST", &SidecarProcess::lock_path(KEY), "").await
 }
 

@@ -6,11 +6,12 @@ use pawl_e2e::{
     server::{
         bucket::{self, BucketServer},
         etcd::EtcdServer,
-        latency::LatencyProxy,
         proxy::{ProxyFault, TcpProxy},
     },
-    sidecar::SidecarProcess,
-    sidecar::requests::{acquire, call, send_request},
+    sidecar::{
+        SidecarProcess,
+        requests::{acquire, call, send_request},
+    },
 };
 use serde_json::json;
 use tokio::time::sleep;
@@ -41,7 +42,7 @@ async fn assert_held(sidecar: &SidecarProcess, lease: &str) {
 #[ignore = "waits for many slow responses"]
 async fn a_lease_survives_slow_responses_that_fit_into_its_ttl() {
     let server = BucketServer::minio(None);
-    let distant = LatencyProxy::start_with_delay(server.port(), Duration::from_millis(800)).await;
+    let distant = TcpProxy::start_with_delay(server.port(), Duration::from_millis(800)).await;
     let proxy = TcpProxy::start(distant.port()).await;
     let sidecar = start_sidecar(proxy.port(), "30s").await;
     let (lease, _) = acquire(&sidecar, "held", WAIT).await;
@@ -61,7 +62,7 @@ async fn a_lease_survives_slow_responses_that_fit_into_its_ttl() {
 #[ignore = "waits for many slow responses"]
 async fn waiters_for_other_keys_cost_no_lease() {
     let server = BucketServer::minio(None);
-    let distant = LatencyProxy::start_with_delay(server.port(), Duration::from_millis(300)).await;
+    let distant = TcpProxy::start_with_delay(server.port(), Duration::from_millis(300)).await;
     let holder = start_sidecar(server.port(), "1m").await;
     let sidecar = start_sidecar(distant.port(), "10s").await;
 
@@ -91,7 +92,7 @@ async fn waiters_for_other_keys_cost_no_lease() {
 #[ignore = "waits for many slow responses"]
 async fn a_long_lease_survives_an_etcd_whose_responses_take_over_a_second() {
     let server = EtcdServer::start();
-    let distant = LatencyProxy::start_with_delay(server.port(), Duration::from_millis(1_200)).await;
+    let distant = TcpProxy::start_with_delay(server.port(), Duration::from_millis(1_200)).await;
     let endpoints =
         ["127.0.0.1", "localhost"].map(|host| format!("http://{host}:{}", distant.port()));
     let spec = json!({

@@ -10,7 +10,6 @@ use pawl_e2e::{
     },
     server::{
         etcd::{EtcdServer, cluster::EtcdCluster},
-        latency::LatencyProxy,
         proxy::{ProxyFault, TcpProxy},
     },
     sidecar::SidecarProcess,
@@ -106,7 +105,7 @@ async fn a_compaction_while_disconnected_loses_no_wakeup_and_no_hold() {
 async fn a_compaction_and_a_reconnect_cause_no_lasting_reads() {
     let server = EtcdServer::start();
     // With this latency, the renewals read the records before most of the watches have started.
-    let distant = LatencyProxy::start_with_delay(server.port(), Duration::from_millis(25)).await;
+    let distant = TcpProxy::start_with_delay(server.port(), Duration::from_millis(25)).await;
     let proxy = TcpProxy::start(distant.port()).await;
     let a = spawn_backend_at(format!("http://127.0.0.1:{}", proxy.port()));
     let acquires = (0..500).map(async |number| {

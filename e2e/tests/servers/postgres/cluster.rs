@@ -5,14 +5,17 @@ use std::{fs, os::unix::fs::PermissionsExt as _, time::Duration};
 use pawl_backends::postgres::PostgresMode;
 use pawl_e2e::{
     harness::{AcquireRequestExt as _, acquire_request, ttl, wait_for},
-    server::postgres::{PostgresOptions, PostgresServer, multi_host_url},
+    server::{
+        postgres::{PostgresOptions, PostgresServer, multi_host_url},
+        proxy::TcpProxy,
+    },
 };
 use pawl_lock::backend::{ErrorCategory, Finding};
 use tokio::time::Instant;
 
 use super::fixture::{
     EXTENDED, FROM_SIDECAR_SESSIONS, MODES, assert_locking_works, config_at, declare_lossless,
-    expect_acquire_error, movable_host::MovableHost, open_backend, spawn_backend, spawn_backend_at,
+    expect_acquire_error, open_backend, spawn_backend, spawn_backend_at,
 };
 
 const TTL: Duration = Duration::from_secs(3);
@@ -124,10 +127,10 @@ async fn a_check_finds_the_new_primary() {
     {
         let first = PostgresServer::start(PostgresOptions::default());
         let second = first.start_lagging_standby();
-        let host = MovableHost::start(first.port()).await;
+        let host = TcpProxy::start(first.port()).await;
 
         let url = if has_one_name {
-            format!("postgres://127.0.0.1:{}/postgres", host.port)
+            format!("postgres://127.0.0.1:{}/postgres", host.port())
         } else {
             multi_host_url([first.port(), second.port()])
         };
@@ -137,7 +140,7 @@ async fn a_check_finds_the_new_primary() {
 
         // The first server was not stopped and still accepts writes.
         second.promote();
-        host.move_to(second.port());
+        host.route_to(&[second.port()]);
         wait_for("the promotion")
             .until(async || second.sql("SELECT pg_is_in_recovery()") == ["f"])
             .await;

@@ -21,7 +21,6 @@ use serde_json::{Value, json};
 use tokio::time::timeout;
 
 pub(super) mod holders;
-pub(super) mod movable_host;
 pub(super) mod writer;
 
 pub(super) const MODES: [PostgresMode; 2] = [PostgresMode::Advisory, PostgresMode::Row];

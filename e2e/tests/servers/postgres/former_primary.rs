@@ -18,7 +18,7 @@ use pawl_e2e::{
 use serde_json::json;
 use tokio::time::{Instant, sleep_until};
 
-use super::fixture::{movable_host::MovableHost, spec, wait_for_holds};
+use super::fixture::{spec, wait_for_holds};
 
 const TTL: Duration = Duration::from_secs(10);
 /// Each key is named after the mode in which it is held.
@@ -51,7 +51,7 @@ struct SplitCluster {
     former: PostgresServer,
     _primary: PostgresServer,
     _poolers: Option<[PgBouncer; 2]>,
-    _host: MovableHost,
+    _host: TcpProxy,
     _link: TcpProxy,
     /// Acquired the [`KEYS`] at the former primary, and tries to renew them at the new one.
     moved: SidecarProcess,
@@ -90,8 +90,8 @@ impl SplitCluster {
             None => [former.port(), primary.port()],
         };
 
-        let host = MovableHost::start(former_port).await;
-        let link = TcpProxy::start(host.port).await;
+        let host = TcpProxy::start(former_port).await;
+        let link = TcpProxy::start(host.port()).await;
         let mut ports = vec![link.port()];
         if failover == Failover::HostList {
             ports.push(primary_port);
@@ -116,7 +116,7 @@ impl SplitCluster {
         }
 
         if failover != Failover::HostList {
-            host.move_to(primary_port);
+            host.route_to(&[primary_port]);
         }
         // The holder now moves at once, and not only at its next health check.
         link.close_connections();

@@ -7,9 +7,9 @@ use pawl_backends::postgres::{PostgresMode, SchemaName, schema_sql};
 use pawl_e2e::{
     harness::{AcquireRequestExt as _, BackendHandle, acquire_request, renew_request, wait_for},
     server::{
-        latency::{LatencyProxy, count_round_trips},
         pgbouncer::PgBouncer,
         postgres::{PostgresOptions, PostgresServer},
+        proxy::{ROUND_TRIP_TIME, TcpProxy, count_round_trips},
     },
     stalls::StallMeter,
 };
@@ -477,7 +477,7 @@ fn a_batch_of_renewals_reads_only_its_own_rows() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_cold_cycle_takes_two_round_trips() {
     let server = PostgresServer::start(PostgresOptions::default());
-    let latency_proxy = LatencyProxy::start(server.port()).await;
+    let latency_proxy = TcpProxy::start_with_delay(server.port(), ROUND_TRIP_TIME).await;
     for mode in MODES {
         let url = format!("postgres://127.0.0.1:{}/postgres", latency_proxy.port());
         let a = spawn_backend(config_at(&url, mode));

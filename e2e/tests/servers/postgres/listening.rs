@@ -7,8 +7,8 @@ use pawl_backends::postgres::PostgresMode;
 use pawl_e2e::{
     harness::{AcquireRequestExt as _, BackendHandle, acquire_request, is_wakeup, wait_for},
     server::{
-        latency::LatencyProxy,
         postgres::{PostgresOptions, PostgresServer},
+        proxy::TcpProxy,
     },
     sidecar::{
         SidecarProcess,
@@ -81,7 +81,7 @@ async fn a_release_before_the_waiter_listens_is_not_missed() {
     let held = acquire_request("k");
     let token = holder.acquire_until_granted(&held).await.token;
 
-    let proxy = LatencyProxy::start_with_delay(server.port(), Duration::from_millis(150)).await;
+    let proxy = TcpProxy::start_with_delay(server.port(), Duration::from_millis(150)).await;
     let url = format!("postgres://127.0.0.1:{}/postgres", proxy.port());
     let waiter = spawn_backend(config_at(&url, PostgresMode::Advisory));
     let waiting = acquire_request("k").queued();

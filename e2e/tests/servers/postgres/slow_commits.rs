@@ -7,13 +7,13 @@ use futures::future::join_all;
 use pawl_backends::postgres::PostgresMode;
 use pawl_e2e::{
     server::{
-        latency::LatencyProxy,
         pgbouncer::PgBouncer,
         postgres::{PostgresOptions, PostgresServer},
+        proxy::TcpProxy,
     },
     sidecar::{
         SidecarProcess,
-        requests::{HttpResponse, acquire, call, metric},
+        requests::{JsonResponse, acquire, call, metric},
     },
 };
 use serde_json::json;
@@ -28,7 +28,7 @@ const LAG_SECONDS: u32 = 25;
 struct LaggingPair {
     primary: PostgresServer,
     _standby: PostgresServer,
-    _distance: LatencyProxy,
+    _distance: TcpProxy,
 }
 
 impl LaggingPair {
@@ -36,7 +36,7 @@ impl LaggingPair {
     async fn start(commit_ms: u64) -> Self {
         let primary = PostgresServer::start(PostgresOptions::default());
         let delay = Duration::from_millis(commit_ms);
-        let distance = LatencyProxy::start_with_delay(primary.port(), delay).await;
+        let distance = TcpProxy::start_with_delay(primary.port(), delay).await;
 
         Self {
             _standby: primary.start_standby_through(distance.port()),
@@ -75,7 +75,7 @@ async fn run_jobs(rate: u32, job: impl AsyncFn(String) -> bool) -> usize {
     join_all(jobs).await.into_iter().filter(|it| *it).count()
 }
 
-fn lease_path(response: &HttpResponse) -> Option<String> {
+fn lease_path(response: &JsonResponse) -> Option<String> {
     Some(format!("/v1/leases/{}", response.body["leaseId"].as_str()?))
 }
 

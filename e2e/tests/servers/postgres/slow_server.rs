@@ -7,7 +7,6 @@ use pawl_backends::postgres::PostgresMode;
 use pawl_e2e::{
     harness::{acquire_request, key, ttl},
     server::{
-        latency::LatencyProxy,
         postgres::multi_host_url,
         proxy::{ProxyFault, TcpProxy},
     },
@@ -63,7 +62,7 @@ async fn silence_after_a_stall_is_noticed_promptly() {
 #[tokio::test]
 async fn a_dial_continues_while_the_server_responds() {
     let server = start_server_with_schema();
-    let distance = LatencyProxy::start_with_delay(server.port(), Duration::from_millis(800)).await;
+    let distance = TcpProxy::start_with_delay(server.port(), Duration::from_millis(800)).await;
     let proxy = TcpProxy::start(distance.port()).await;
     let mut config = config_at(&multi_host_url([proxy.port()]), PostgresMode::Advisory);
     config.ttl = ttl(Duration::from_secs(3));
@@ -85,7 +84,7 @@ async fn a_dial_continues_while_the_server_responds() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn a_lease_on_a_distant_server_survives_silent_connections() {
     let server = start_server_with_schema();
-    let distance = LatencyProxy::start_with_delay(server.port(), Duration::from_millis(400)).await;
+    let distance = TcpProxy::start_with_delay(server.port(), Duration::from_millis(400)).await;
 
     let cases = [(PostgresMode::Advisory, 10), (PostgresMode::Row, 20)];
     join_all(cases.map(async |(mode, ttl_secs)| {

@@ -9,14 +9,14 @@ use pawl_e2e::{
     server::{
         pgbouncer::PgBouncer,
         postgres::{PostgresOptions, PostgresServer},
+        proxy::TcpProxy,
     },
 };
 use tokio::{task::JoinSet, time::sleep};
 use tokio_postgres::{Client, NoTls};
 
 use super::fixture::{
-    EXTENDED, config_at, declare_lossless, movable_host::MovableHost, open_backend,
-    spawn_backend_at, wait_for_holds,
+    EXTENDED, config_at, declare_lossless, open_backend, spawn_backend_at, wait_for_holds,
 };
 
 const TTL: Duration = Duration::from_secs(10);
@@ -56,8 +56,8 @@ async fn a_hold_that_was_renewed_at_the_former_primary_stays_locked_at_the_new_o
     let former = PostgresServer::start(PostgresOptions::default());
     declare_lossless(&former);
     let primary = former.start_streaming_standby();
-    let host = MovableHost::start(former.port()).await;
-    let pooler = PgBouncer::start_through(host.port, "transaction", 2);
+    let host = TcpProxy::start(former.port()).await;
+    let pooler = PgBouncer::start_through(host.port(), "transaction", 2);
 
     let sidecar = open_backend(config_at(&pooler.url(), PostgresMode::Row));
     let [first, second] = ["first", "second"].map(|key| acquire_request(key).with_ttl(TTL));
@@ -68,7 +68,7 @@ async fn a_hold_that_was_renewed_at_the_former_primary_stays_locked_at_the_new_o
     let at_former = OpenTransaction::begin(&pooler).await;
     let spare = OpenTransaction::begin(&pooler).await;
     primary.promote();
-    host.move_to(primary.port());
+    host.route_to(&[primary.port()]);
     spare.close_server_connection().await;
 
     // This renewal starts a heartbeat at the new primary.

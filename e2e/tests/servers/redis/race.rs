@@ -7,10 +7,11 @@ use pawl_e2e::server::{
     redis_cluster::RedisClusterSet,
     sentinel::{PRIMARY_NAME, SentinelSet},
 };
+use pawl_fixtures::wait::wait_for;
 use rustix::process::{Signal, kill_process};
 
 use crate::scenarios::race::{
-    assert_a_pause_loses_nothing, assert_no_money_lost, assert_race_passes, wait_for,
+    RACE_TIMEOUT, assert_a_pause_loses_nothing, assert_no_money_lost, assert_race_passes,
 };
 
 /// A failure timeout that is so long that no failover happens during a race.
@@ -44,9 +45,9 @@ fn killed_sidecars_lose_nothing() {
         for pid in race.sidecar_pids() {
             kill_process(pid, Signal::KILL).unwrap();
         }
-        wait_for("the sidecars to restart", || {
-            race.output().contains("restarting it")
-        });
+        wait_for("the sidecars to restart")
+            .within(RACE_TIMEOUT)
+            .block_until(|| race.output().contains("restarting it"));
     });
 }
 

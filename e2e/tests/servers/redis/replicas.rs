@@ -6,7 +6,6 @@ use pawl_backends::redis::RedisConfig;
 use pawl_e2e::{
     harness::{assert_extended, key, queue_entry, release_request, renew_request},
     server::{
-        latency::LatencyProxy,
         proxy::{ProxyFault, TcpProxy},
         redis::RedisServer,
     },
@@ -88,8 +87,7 @@ async fn held_leases_survive_a_load_of_acquires() {
     const CALLERS: u32 = 200;
     const PAUSE: Duration = Duration::from_secs(2);
     let primary = start_server(&[]);
-    let latency_proxy =
-        LatencyProxy::start_with_delay(primary.port(), Duration::from_millis(40)).await;
+    let latency_proxy = TcpProxy::start_with_delay(primary.port(), Duration::from_millis(40)).await;
     let _replica = start_replica(&primary, latency_proxy.port()).await;
     let spec = json!({
         "backend": { "redis": { "url": primary.url(), "waitReplicas": 1 } },

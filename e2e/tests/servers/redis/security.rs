@@ -13,7 +13,6 @@ use pawl_e2e::{
     harness::{AcquireRequestExt as _, BackendHandle, assert_extended, renew_request, wait_for},
     server::{
         certs::{CertificateAuthority, TlsIdentity, client_config_trusting},
-        latency::LatencyProxy,
         proxy::{ProxyFault, TcpProxy},
         redis::{RedisOptions, RedisServer},
     },
@@ -113,7 +112,7 @@ async fn a_lease_survives_a_reconnect_with_a_slow_handshake() {
     let authority = CertificateAuthority::new("ours");
     let server = start_tls_server(None, authority.issue(&["127.0.0.1"]));
     let delay = Duration::from_millis(2_500);
-    let slow_server = LatencyProxy::start_with_first_delay(server.tls_port(), delay).await;
+    let slow_server = TcpProxy::start_with_first_delay(server.tls_port(), delay).await;
     let proxy = TcpProxy::start(slow_server.port()).await;
     let url = format!("rediss://127.0.0.1:{}", proxy.port());
     let sidecar = open_with_tls(url, authority.client_config(None));

@@ -10,7 +10,7 @@ use pawl_e2e::{
     harness::{BackendHandle, assert_extended, release_request, wait_for},
     server::{
         certs::CertificateAuthority,
-        latency::LatencyProxy,
+        proxy::TcpProxy,
         redis::{RedisOptions, RedisServer},
         sentinel::{SentinelOptions, SentinelSet},
     },
@@ -182,14 +182,11 @@ async fn a_dead_or_silent_primary_is_replaced() {
 }
 
 /// Puts each Sentinel behind a proxy with this round-trip time.
-async fn at_distance(
-    set: &SentinelSet,
-    round_trip: Duration,
-) -> (SentinelConfig, Vec<LatencyProxy>) {
-    let start = |port| LatencyProxy::start_with_delay(port, round_trip);
+async fn at_distance(set: &SentinelSet, round_trip: Duration) -> (SentinelConfig, Vec<TcpProxy>) {
+    let start = |port| TcpProxy::start_with_delay(port, round_trip);
     let proxies = join_all(set.ports().into_iter().map(start)).await;
 
-    let address = |proxy: &LatencyProxy| format!("127.0.0.1:{}", proxy.port());
+    let address = |proxy: &TcpProxy| format!("127.0.0.1:{}", proxy.port());
     let config = SentinelConfig {
         nodes: proxies.iter().map(address).collect(),
         ..sentinel_config(set)

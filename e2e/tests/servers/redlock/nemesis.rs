@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pawl_e2e::server::{
-    latency::LatencyProxy,
+    proxy::TcpProxy,
     redis::{RedisOptions, RedisServer},
 };
 use serde_json::json;
@@ -24,7 +24,7 @@ async fn a_split_vote_on_distant_redlock_nodes_skips_no_run() {
     let mut distant = Vec::new();
     for node in &nodes {
         let delay = Duration::from_millis(20);
-        distant.push(LatencyProxy::start_with_delays(node.port(), delay, delay).await);
+        distant.push(TcpProxy::start_with_delays(node.port(), delay, delay).await);
     }
 
     let spec = |near| {

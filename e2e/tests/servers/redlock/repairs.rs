@@ -12,7 +12,7 @@ use pawl_e2e::{
         AcquireRequestExt as _, BackendHandle, LONG_TTL, TIMEOUT, assert_extended, release_request,
         renew_request, wait_for,
     },
-    server::{latency::LatencyProxy, redis::RedisServer, redlock::RedisNodes},
+    server::{proxy::TcpProxy, redis::RedisServer, redlock::RedisNodes},
     sidecar::{SidecarProcess, requests::call},
 };
 use pawl_kit::clock::Clock;
@@ -75,7 +75,7 @@ async fn contended_leases_survive_the_loss_of_a_node() {
     for delays_ms in [[0, 0, 20], [60, 60, 0], [60, 60, 0]] {
         let mut spec = default_spec(&nodes);
         for (index, delay) in delays_ms.map(Duration::from_millis).into_iter().enumerate() {
-            let proxy = LatencyProxy::start_with_delay(nodes[index].port(), delay).await;
+            let proxy = TcpProxy::start_with_delay(nodes[index].port(), delay).await;
             let url = format!("redis://127.0.0.1:{}", proxy.port());
             spec["backend"]["redlock"]["nodes"][index]["url"] = url.into();
             proxies.push(proxy);

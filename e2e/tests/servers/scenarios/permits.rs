@@ -7,7 +7,7 @@ use futures::future::join_all;
 use pawl_e2e::{
     harness::wait_for,
     sidecar::SidecarProcess,
-    sidecar::requests::{HttpResponse, call, send_request},
+    sidecar::requests::{JsonResponse, call, send_request},
 };
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -21,17 +21,17 @@ fn request_body(wait: &str) -> String {
     json!({ "permits": COUNT, "wait": wait }).to_string()
 }
 
-async fn acquire(sidecar: &SidecarProcess, path: &str, wait: &str) -> HttpResponse {
+async fn acquire(sidecar: &SidecarProcess, path: &str, wait: &str) -> JsonResponse {
     call(sidecar, "POST", path, &request_body(wait)).await
 }
 
-async fn release(sidecar: &SidecarProcess, grant: &HttpResponse) {
+async fn release(sidecar: &SidecarProcess, grant: &JsonResponse) {
     let path = format!("/v1/leases/{}", grant.body["leaseId"].as_str().unwrap());
     let response = call(sidecar, "DELETE", &path, "").await;
     assert_eq!(response.status, 204, "{response:?}");
 }
 
-fn permit(grant: &HttpResponse) -> u64 {
+fn permit(grant: &JsonResponse) -> u64 {
     let number = grant.body["permit"].as_u64();
     number.unwrap_or_else(|| panic!("no permit: {grant:?}"))
 }

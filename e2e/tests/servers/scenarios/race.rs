@@ -3,22 +3,23 @@
 
 use std::{
     fs,
-    io::{Read, Write},
-    net::TcpStream,
     path::Path,
     process::{Child, Command, Stdio},
     thread,
     time::Duration,
 };
 
-use pawl_fixtures::programs::require_built;
-use pawl_kit::clock::Clock;
+use pawl_fixtures::{
+    programs::require_built,
+    sidecar::raw::{RawConnection, format_request},
+    wait::wait_for,
+};
 use rustix::process::Pid;
 use serde_json::Value;
 use tempfile::TempDir;
 
 /// The timeout for a race. It is generous, for busy machines.
-const RACE_TIMEOUT: Duration = Duration::from_secs(240);
+pub(crate) const RACE_TIMEOUT: Duration = Duration::from_secs(240);
 
 /// A running `pawl-demo race` process, which is killed on drop.
 pub(crate) struct RaceProcess {
@@ -69,23 +70,25 @@ impl RaceProcess {
     /// deductions are then complete, and at least six will still follow, one after another.
     fn wait_for_locked_round(&self) {
         let log = self.output_dir.path().join("logs/bank-sidecar-1.log");
-        wait_for("the round under locks", || {
-            let log = fs::read_to_string(&log).unwrap_or_default();
-            let bank = log
-                .split_once("url=\"http://")
-                .and_then(|(_, rest)| rest.split('"').next());
+        wait_for("the round under locks")
+            .within(RACE_TIMEOUT)
+            .block_until(|| {
+                let log = fs::read_to_string(&log).unwrap_or_default();
+                let bank = log
+                    .split_once("url=\"http://")
+                    .and_then(|(_, rest)| rest.split('"').next());
 
-            let overview = bank
-                .and_then(|bank| get_json(bank, "/api/overview"))
-                .unwrap_or_default();
-            let accounts = overview["accounts"]
-                .as_array()
-                .map_or(&[][..], Vec::as_slice);
-            accounts.iter().any(|account| {
-                let name = account["userId"].as_str().unwrap_or_default();
-                name.contains("-sidecar-10-") && account["deductions"].as_i64() > Some(1)
-            })
-        });
+                let overview = bank
+                    .and_then(|bank| get_json(bank, "/api/overview"))
+                    .unwrap_or_default();
+                let accounts = overview["accounts"]
+                    .as_array()
+                    .map_or(&[][..], Vec::as_slice);
+                accounts.iter().any(|account| {
+                    let name = account["userId"].as_str().unwrap_or_default();
+                    name.contains("-sidecar-10-") && account["deductions"].as_i64() > Some(1)
+                })
+            });
     }
 
     /// Returns the process IDs of the sidecars that the race has started.
@@ -110,9 +113,9 @@ impl RaceProcess {
 
     /// Waits for the race to exit. Returns its exit code, its `race.json` and its output.
     fn wait(mut self) -> (i32, Value, String) {
-        wait_for("the race to exit", || {
-            self.child.try_wait().unwrap().is_some()
-        });
+        wait_for("the race to exit")
+            .within(RACE_TIMEOUT)
+            .block_until(|| self.child.try_wait().unwrap().is_some());
 
         let code = self.child.wait().unwrap().code().unwrap_or(-1);
         let output = self.output();
@@ -130,31 +133,11 @@ impl Drop for RaceProcess {
     }
 }
 
-pub(crate) fn wait_for(what: &str, mut condition: impl FnMut() -> bool) {
-    let clock = Clock::system();
-    let start = clock.now();
-    while !condition() {
-        assert!(
-            clock.now().saturating_since(start) < RACE_TIMEOUT,
-            "timed out waiting for {what}"
-        );
-        thread::sleep(Duration::from_millis(10));
-    }
-}
-
 /// Fetches JSON from the bank at the address `bank`. Returns `None` if the request fails.
 fn get_json(bank: &str, path: &str) -> Option<Value> {
-    let mut socket = TcpStream::connect(bank).ok()?;
-    write!(
-        socket,
-        "GET {path} HTTP/1.1\r\nHost: {bank}\r\nConnection: close\r\n\r\n"
-    )
-    .ok()?;
-
-    let mut response = String::new();
-    socket.read_to_string(&mut response).ok()?;
-    let (_, body) = response.split_once("\r\n\r\n")?;
-    serde_json::from_str(body).ok()
+    let mut connection = RawConnection::try_connect(bank.parse().ok()?).ok()?;
+    connection.try_send(format_request("GET", path, "Connection: close\r\n", ""));
+    serde_json::from_str(&connection.read_last_response()?.body).ok()
 }
 
 fn path_str(path: &Path) -> &str {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pawl_e2e::{
     harness::{AcquireRequestExt as _, BackendHandle, acquire_request},
-    server::{latency::LatencyProxy, proxy::TcpProxy},
+    server::proxy::TcpProxy,
 };
 
 /// Delays the start of each connection to `server_port` by `delay`, which must be too long for the
@@ -15,7 +15,7 @@ pub(crate) async fn count_connections(
     delay: Duration,
     open: impl FnOnce(u16) -> BackendHandle,
 ) -> usize {
-    let slow_server = LatencyProxy::start_with_first_delay(server_port, delay).await;
+    let slow_server = TcpProxy::start_with_first_delay(server_port, delay).await;
     let counter = TcpProxy::start(slow_server.port()).await;
 
     // A longer ttl would extend the first dial.

@@ -11,8 +11,7 @@ use pawl_e2e::{
     },
     server::{
         distinct_key_count,
-        latency::{LatencyProxy, count_round_trips},
-        proxy::{ProxyFault, TcpProxy},
+        proxy::{ProxyFault, ROUND_TRIP_TIME, TcpProxy, count_round_trips},
         zookeeper::ZookeeperServer,
     },
 };
@@ -240,7 +239,7 @@ async fn tokens_increase_across_a_deletion_and_a_restore() {
 #[tokio::test]
 async fn a_cycle_costs_a_few_round_trips() {
     let scope = unique_scope();
-    let latency_proxy = LatencyProxy::start(shared_server().port()).await;
+    let latency_proxy = TcpProxy::start_with_delay(shared_server().port(), ROUND_TRIP_TIME).await;
     let sidecar = spawn_backend_at(latency_proxy.port(), &scope);
     let other = spawn_backend_at(latency_proxy.port(), &scope);
     let cycle = async |sidecar: &BackendHandle, number: u32| {

@@ -1,5 +1,6 @@
 use std::os::unix::fs::symlink;
 
+use pawl_fixtures::wait::wait_for;
 use pawl_kit::admin::Readiness;
 use prometheus::IntGauge;
 use rcgen::{CertificateParams, KeyPair};
@@ -42,16 +43,6 @@ fn swap_files(directory: &Path, version: &str, PemPair { certificate, key }: &Pe
     }
 }
 
-async fn wait_until(description: &str, condition: impl Fn() -> bool) {
-    for _ in 0..1_000 {
-        if condition() {
-            return;
-        }
-        tokio::time::sleep(Duration::from_millis(10)).await;
-    }
-    panic!("timed out: {description}");
-}
-
 #[tokio::test]
 async fn the_last_good_certificate_is_served_while_newer_ones_are_unusable() {
     let directory = TempDir::new().unwrap();
@@ -66,18 +57,16 @@ async fn the_last_good_certificate_is_served_while_newer_ones_are_unusable() {
     let task = async move { run(&path, &Clock::system(), &task_resolver, latch, &concern).await };
 
     let scenario = async {
-        wait_until("the initial state without a certificate", || {
-            gauge.get() == 0
-        })
-        .await;
+        wait_for("the initial state without a certificate")
+            .until(async || gauge.get() == 0)
+            .await;
         assert!(!readiness.is_ready());
 
         let first = generate_pem_pair(FAR_FUTURE);
         swap_files(directory.path(), "v1", &first);
-        wait_until("the first certificate", || {
-            gauge.get() == i64::try_from(FAR_FUTURE).unwrap()
-        })
-        .await;
+        wait_for("the first certificate")
+            .until(async || gauge.get() == i64::try_from(FAR_FUTURE).unwrap())
+            .await;
         assert!(readiness.is_ready());
 
         // None of these is usable: a mismatched key, text that is not a certificate, and an expired
@@ -98,10 +87,9 @@ async fn the_last_good_certificate_is_served_while_newer_ones_are_unusable() {
         assert!(readiness.is_ready());
 
         swap_files(directory.path(), "v5", &generate_pem_pair(FAR_FUTURE + 5));
-        wait_until("the next certificate", || {
-            gauge.get() == i64::try_from(FAR_FUTURE + 5).unwrap()
-        })
-        .await;
+        wait_for("the next certificate")
+            .until(async || gauge.get() == i64::try_from(FAR_FUTURE + 5).unwrap())
+            .await;
     };
 
     tokio::select! {

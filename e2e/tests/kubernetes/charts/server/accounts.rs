@@ -94,18 +94,14 @@ pub(super) async fn retry_until_rejected<F>(request: impl Fn() -> F, text: &str)
 where
     F: Future<Output = Result<(), String>>,
 {
-    let start = tokio::time::Instant::now();
-    loop {
-        let result = request().await;
-        match &result {
-            Err(rejection) if rejection.contains(text) => return,
-            _ => assert!(
-                start.elapsed() < ENFORCEMENT_TIMEOUT,
-                "not rejected with {text:?}: {result:?}"
-            ),
-        }
-        tokio::time::sleep(Duration::from_millis(50)).await;
-    }
+    wait_for(&format!("a rejection with {text:?}"))
+        .within(ENFORCEMENT_TIMEOUT)
+        .every(Duration::from_millis(50))
+        .until_ok(async || match request().await {
+            Err(rejection) if rejection.contains(text) => Ok(()),
+            other => Err(other),
+        })
+        .await;
 }
 
 #[expect(clippy::too_many_lines, reason = "a table")]

@@ -9,7 +9,8 @@ use kube::{
     discovery::{Discovery, verbs},
 };
 use pawl_e2e::server::certs::CertificateAuthority;
-use tokio::time::{Instant, sleep};
+use pawl_fixtures::wait::wait_for;
+use tokio::time::sleep;
 
 use super::{ChartHarness, accounts::OPERATOR_ACCOUNT};
 
@@ -18,17 +19,15 @@ use super::{ChartHarness, accounts::OPERATOR_ACCOUNT};
 /// Retries on 404, which happens when a group is removed after it was listed but before its
 /// resources were requested.
 async fn discover(client: &Client) -> Discovery {
-    let start = Instant::now();
-    loop {
-        match Discovery::new(client.clone()).run().await {
-            Ok(discovery) => return discovery,
-            Err(kube::Error::Api(status)) if status.code == 404 => {
-                assert!(start.elapsed() < Duration::from_secs(30), "{status}");
-                sleep(Duration::from_millis(100)).await;
-            }
+    wait_for("the discovery")
+        .within(Duration::from_secs(30))
+        .every(Duration::from_millis(100))
+        .until_ok(async || match Discovery::new(client.clone()).run().await {
+            Ok(discovery) => Ok(discovery),
+            Err(kube::Error::Api(status)) if status.code == 404 => Err(status),
             Err(error) => panic!("discovery failed: {error}"),
-        }
-    }
+        })
+        .await
 }
 
 /// Lists all stored objects except Events and APIServices, as `resource namespace/name`.

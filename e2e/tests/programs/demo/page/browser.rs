@@ -7,8 +7,7 @@ use std::process::Stdio;
 use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
-use pawl_demo::clock;
-use pawl_fixtures::demo::TIMEOUT;
+use pawl_fixtures::{demo::TIMEOUT, wait::wait_for};
 use rustix::process::{Pid, Signal, kill_process_group};
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -147,15 +146,14 @@ impl Browser {
         selector: &str,
         condition: impl Fn(&[String]) -> bool,
     ) {
-        let started_at = clock::now();
-        loop {
-            let texts = self.texts(selector).await;
-            if condition(&texts) {
-                return;
-            }
-            assert!(started_at.elapsed() < TIMEOUT, "{selector} is {texts:?}");
-            tokio::time::sleep(Duration::from_millis(200)).await;
-        }
+        wait_for(selector)
+            .within(TIMEOUT)
+            .every(Duration::from_millis(200))
+            .until_ok(async || {
+                let texts = self.texts(selector).await;
+                condition(&texts).ok_or(texts)
+            })
+            .await;
     }
 
     /// Sets the width of the window, in CSS pixels, and waits until the page is drawn again.

@@ -39,8 +39,8 @@ on_both_stores!(
     a_restart_in_another_mode_leaves_a_gap_and_the_loss_with_its_mode
 );
 async fn a_restart_in_another_mode_leaves_a_gap_and_the_loss_with_its_mode(store: &str) {
-    let dir = tempfile::tempdir().unwrap();
-    let (sidecar, _process) = start_sidecar(dir.path()).await;
+    let sidecar = start_sidecar();
+    let url = sidecar.url();
     let mut bank = BankProcess::start(store, &["--lock-mode", "none"]).await;
     open_account(&bank, "ann").await;
     let mut page = Browser::open(&bank.url).await;
@@ -52,7 +52,7 @@ async fn a_restart_in_another_mode_leaves_a_gap_and_the_loss_with_its_mode(store
     tokio::time::sleep(Duration::from_secs(4)).await;
 
     let restarted_at = clock::wall_ms();
-    restart(&mut bank, store, &["--sidecar", &sidecar]).await;
+    restart(&mut bank, store, &["--sidecar", &url]).await;
     tokio::join!(deduct(&bank, "ann"), deduct(&bank, "ann"));
     wait_for_samples(&bank, 4, |s| s["atMs"].as_i64() > Some(restarted_at)).await;
 

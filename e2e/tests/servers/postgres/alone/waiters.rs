@@ -6,9 +6,9 @@ use futures::future::join_all;
 use pawl_backends::postgres::PostgresMode;
 use pawl_e2e::{
     server::{
-        latency::LatencyProxy,
         pgbouncer::PgBouncer,
         postgres::{PostgresOptions, PostgresServer, multi_host_url},
+        proxy::TcpProxy,
     },
     sidecar::{
         SidecarProcess,
@@ -70,7 +70,7 @@ async fn assert_waiters_are_harmless(
 async fn waiters_behind_a_distant_pooler_cost_no_lease() {
     let server = PostgresServer::start(PostgresOptions::default());
     let pooler = PgBouncer::start(&server, "transaction", 10);
-    let distance = LatencyProxy::start_with_delay(pooler.port(), Duration::from_millis(50)).await;
+    let distance = TcpProxy::start_with_delay(pooler.port(), Duration::from_millis(50)).await;
 
     let url = multi_host_url([distance.port()]);
     assert_waiters_are_harmless(&server, &url, PostgresMode::Row, || {}).await;

@@ -3,10 +3,11 @@
 
 use std::cell::Cell;
 
+use pawl_fixtures::{sidecar::TEST_TIMEOUT, wait::wait_for};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::TcpListener,
-    time::{sleep, timeout},
+    time::sleep,
 };
 
 use super::*;
@@ -32,15 +33,6 @@ async fn run_fake_sidecar(listener: TcpListener, responses: &Cell<u32>) {
     }
 }
 
-async fn wait_until(condition: impl Fn() -> bool) {
-    let waiting = async {
-        while !condition() {
-            sleep(Duration::from_millis(10)).await;
-        }
-    };
-    timeout(Duration::from_secs(30), waiting).await.unwrap();
-}
-
 #[tokio::test]
 async fn a_new_leader_writes_nothing_if_nothing_has_changed() {
     with_harness(|harness| async move {
@@ -54,7 +46,11 @@ async fn a_new_leader_writes_nothing_if_nothing_has_changed() {
         let responses = Cell::new(0);
         let leaders = async {
             harness
-                .run_as_leader(wait_until(|| harness.condition_reason("Ready") == "Ready"))
+                .run_as_leader(
+                    wait_for("the policy to be ready")
+                        .within(TEST_TIMEOUT)
+                        .until(async || harness.condition_reason("Ready") == "Ready"),
+                )
                 .await;
 
             // Calls from the first leader may still be in flight.
@@ -63,7 +59,10 @@ async fn a_new_leader_writes_nothing_if_nothing_has_changed() {
 
             let before = responses.get();
             let sidecar_polled = async {
-                wait_until(|| responses.get() > before).await;
+                wait_for("the next poll")
+                    .within(TEST_TIMEOUT)
+                    .until(async || responses.get() > before)
+                    .await;
                 sleep(3 * BATCH_PERIOD).await;
             };
             harness.run_as_leader(sidecar_polled).await;
