@@ -1,13 +1,20 @@
 //! Tests of the rendered charts, with sets of values that together cover every template.
 //!
-//! Each `testdata/<name>.values.yaml` is rendered to `testdata/<name>.golden.yaml`. A comment line
-//! `# helm: …` in the values file passes extra arguments to helm.
+//! Each `testdata/<name>.values.yaml` is rendered to `testdata/<name>.golden.yaml`, unless [`demo`]
+//! has assertions for it. A comment line `# helm: …` in the values file passes extra arguments to
+//! helm.
 
 use std::path::PathBuf;
 
 use expect_test::expect_file;
-use pawl_e2e::chart::{ALL_CHARTS, chart_dir, helm::Helm, read_file};
+use pawl_e2e::chart::{
+    ALL_CHARTS, chart_dir,
+    helm::{Helm, parse_documents},
+    read_file,
+};
 use serde_json::Value;
+
+mod demo;
 
 /// Returns each values file of a chart, with the helm arguments that render it.
 fn value_sets(chart: &str) -> Vec<(PathBuf, Vec<String>)> {
@@ -47,12 +54,33 @@ fn golden_rendered_charts() {
                 .template(chart, &as_strs(&arguments))
                 .unwrap_or_else(|error| panic!("{}: {error}", path.display()));
 
-            let name = path
-                .to_string_lossy()
-                .replace(".values.yaml", ".golden.yaml");
-            expect_file![PathBuf::from(name)].assert_eq(&rendered);
+            let name = path.file_prefix().unwrap().to_str().unwrap();
+            if chart == "pawl-demo"
+                && let Some(assertions) = demo::assertions_for(name)
+            {
+                assertions(&demo::DemoObjects(parse_documents(&rendered)));
+            } else {
+                let golden = path.with_file_name(format!("{name}.golden.yaml"));
+                expect_file![golden].assert_eq(&abbreviate_files(chart, rendered));
+            }
         }
     }
+}
+
+/// Replaces each exact copy of the dashboard or the alerts with the file's name. Their contents
+/// have tests of their own.
+fn abbreviate_files(chart: &str, mut rendered: String) -> String {
+    for entry in std::fs::read_dir(chart_dir(chart).join("files")).unwrap() {
+        let path = entry.unwrap().path();
+        let text = read_file(&path);
+        let name = path.file_name().unwrap().display();
+
+        for line_start in ["\n    ", "\n  "] {
+            let copy = text.trim_end().replace('\n', line_start);
+            rendered = rendered.replace(&copy, &format!("# The contents of files/{name}."));
+        }
+    }
+    rendered
 }
 
 /// GitOps tools render a chart over and over. They would reapply any object that changes although
