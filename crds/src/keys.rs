@@ -32,6 +32,16 @@ pub struct KeysSpec {
         extend("x-kubernetes-list-type" = "set")
     )]
     pub allow: Vec<String>,
+    /// Patterns of the keys of which the sidecar logs every lease, and every caller that skips a
+    /// held key. They are written as in `allow`. 1 to 64 patterns of 1 to 253 characters. If unset,
+    /// it logs only `once` runs, losses, and the leases that last until their first renewal.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[schemars(
+        length(min = 1, max = 64),
+        inner(length(min = 1, max = 253)),
+        extend("x-kubernetes-list-type" = "set")
+    )]
+    pub log: Option<Vec<String>>,
     /// Maximum number of keys that one sidecar may hold at a time under this policy. Further
     /// acquires are refused with status 429. 1 to 100000. Default 10000.
     #[schemars(range(min = 1, max = 100_000))]
@@ -47,6 +57,7 @@ impl Default for KeysSpec {
         Self {
             prefix: String::new(),
             allow: vec!["**".to_owned()],
+            log: None,
             max_held: 10_000,
             max_waiters: 10_000,
         }
@@ -54,15 +65,20 @@ impl Default for KeysSpec {
 }
 
 pub(crate) fn rules() -> Vec<ValidationRule> {
-    vec![
+    let lists = [StringField::List("allow"), StringField::OptionalList("log")];
+    lists.into_iter().flat_map(pattern_rules).collect()
+}
+
+fn pattern_rules(list: StringField) -> [ValidationRule; 2] {
+    [
         ValidationRule::all_strings(
-            StringField::List("allow"),
+            list,
             Matches(GRAMMAR.into()),
             "must be valid key patterns: no control characters, no leading or trailing /, and ** \
              only as the last segment",
         ),
         ValidationRule::all_strings(
-            StringField::List("allow"),
+            list,
             !Matches(DOT_SEGMENT.into()),
             "must not contain a . or .. segment, because keys cannot contain one",
         ),

@@ -211,6 +211,9 @@
 - {name: slash at the start, base: memory, set: {spec.keys.allow: ["/a"]}, field: "spec.keys.allow[0]", message: must be valid key patterns, by: rule}
 - {name: control character, base: memory, set: {spec.keys.allow: ["a\tb"]}, field: "spec.keys.allow[0]", message: must be valid key patterns, by: rule}
 - {name: dot segment, base: memory, set: {spec.keys.allow: ["a/../b"]}, field: "spec.keys.allow[0]", message: must not contain a . or .. segment, by: rule}
+- {name: logged pattern that cannot compile, base: memory, set: {spec.keys.log: ["a", "b/"]}, field: "spec.keys.log[1]", message: must be valid key patterns, by: rule}
+- {name: logged dot segment, base: memory, set: {spec.keys.log: ["a/../b"]}, field: "spec.keys.log[0]", message: must not contain a . or .. segment, by: rule}
+- {name: no logged pattern, base: memory, set: {spec.keys.log: []}, field: spec.keys.log, message: must have at least 1 items, by: schema}
 - {name: empty pattern, base: memory, set: {spec.keys.allow: [""]}, field: "spec.keys.allow[0]", message: must have at least 1 characters, by: schema}
 - {name: no pattern, base: memory, set: {spec.keys.allow: []}, field: spec.keys.allow, message: must have at least 1 items, by: schema}
 - {name: pattern twice, base: memory, set: {spec.keys.allow: ["a", "b", "a"]}, field: "spec.keys.allow[2]", message: is a duplicate, by: schema}

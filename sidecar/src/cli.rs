@@ -212,7 +212,7 @@ pub struct Args {
         help_heading = "Operation"
     )]
     on_term: OnTerm,
-    /// Replace keys in warnings with the first 16 digits of their SHA-256 hash, for keys that
+    /// Replace keys in the log with the first 16 digits of their SHA-256 hash, for keys that
     /// contain personal data. The debug log still shows the keys
     #[arg(long, env = "PAWL_HASH_KEYS", help_heading = "Operation")]
     hash_keys: bool,

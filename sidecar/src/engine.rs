@@ -180,9 +180,9 @@ impl Engine {
         self.inner.state.borrow_mut()
     }
 
-    /// Replaces the keys in warnings by their digests, for keys that are personal data.
-    pub fn hash_keys_in_warnings(&self) {
-        self.state().leases.losses.hashes_keys = true;
+    /// Replaces the keys in the log by their digests, for keys that are personal data.
+    pub fn hash_keys_in_log(&self) {
+        self.state().leases.history.hashes_keys = true;
     }
 
     /// Returns the board from which `/status` reads the latest report.

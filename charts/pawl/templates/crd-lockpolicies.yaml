@@ -1073,6 +1073,16 @@ spec:
                     minItems: 1
                     type: array
                     x-kubernetes-list-type: set
+                  log:
+                    description: Patterns of the keys of which the sidecar logs every lease, and every caller that skips a held key. They are written as in allow. 1 to 64 patterns of 1 to 253 characters. If unset, it logs only once runs, losses, and the leases that last until their first renewal.
+                    items:
+                      maxLength: 253
+                      minLength: 1
+                      type: string
+                    maxItems: 64
+                    minItems: 1
+                    type: array
+                    x-kubernetes-list-type: set
                   maxHeld:
                     default: 10000
                     description: Maximum number of keys that one sidecar may hold at a time under this policy. Further acquires are refused with status 429. 1 to 100000. Default 10000.
@@ -1103,6 +1113,14 @@ spec:
                   message: must not contain a . or .. segment, because keys cannot contain one
                   reason: FieldValueInvalid
                   rule: self.allow.all(x, !x.matches('(^|/)[.][.]?(/|$)'))
+                - fieldPath: .log
+                  message: "must be valid key patterns: no control characters, no leading or trailing /, and ** only as the last segment"
+                  reason: FieldValueInvalid
+                  rule: "!has(self.log) || self.log.all(x, x.matches('^([*][*]|([*]|[*]?[^*/[:cntrl:]]([*]?[^*/[:cntrl:]])*[*]?)(/+([*]|[*]?[^*/[:cntrl:]]([*]?[^*/[:cntrl:]])*[*]?))*(/+[*][*])?)$'))"
+                - fieldPath: .log
+                  message: must not contain a . or .. segment, because keys cannot contain one
+                  reason: FieldValueInvalid
+                  rule: "!has(self.log) || self.log.all(x, !x.matches('(^|/)[.][.]?(/|$)'))"
               lease:
                 default:
                   lockDelay: 0s

@@ -151,6 +151,8 @@ pub(crate) enum StringField {
     Optional(&'static str),
     /// Every string in a list.
     List(&'static str),
+    /// Every string in a list that may be absent.
+    OptionalList(&'static str),
     /// One string field of every object in a list. Holds the name of the list, then the name of
     /// that field.
     InList(&'static str, &'static str),
@@ -168,6 +170,7 @@ impl StringField {
         let (Self::Required(field)
         | Self::Optional(field)
         | Self::List(field)
+        | Self::OptionalList(field)
         | Self::InList(field, _)) = self;
         field
     }
@@ -178,6 +181,9 @@ impl StringField {
             Self::Required(_) => test.to_cel(&field),
             Self::Optional(_) => format!("!has({field}) || {}", test.to_cel(&field)),
             Self::List(_) => format!("{field}.all(x, {})", test.to_cel("x")),
+            Self::OptionalList(name) => {
+                format!("!has({field}) || {}", Self::List(name).to_cel(test))
+            }
             Self::InList(_, name) => {
                 format!("{field}.all(x, {})", test.to_cel(&format!("x.{name}")))
             }
@@ -198,7 +204,7 @@ impl StringField {
             .filter_map(|(index, entry)| {
                 let (position, text) = match self {
                     Self::Required(_) | Self::Optional(_) => (String::new(), entry),
-                    Self::List(_) => (format!("[{index}]"), entry),
+                    Self::List(_) | Self::OptionalList(_) => (format!("[{index}]"), entry),
                     Self::InList(_, name) => (format!("[{index}].{name}"), &entry[name]),
                 };
                 (!test.passes(text.as_str()?)).then_some(position)

@@ -37,6 +37,7 @@ spec:
   keys:
     prefix: "payments/v2:"
     allow: ["account/*", "orders/**", "nightly-*"]
+    log: ["nightly-*"]
     maxHeld: 500
     maxWaiters: 100000
   sidecar:

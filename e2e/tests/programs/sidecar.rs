@@ -5,6 +5,7 @@ mod api_examples;
 mod backend_flag;
 mod credentials;
 mod faults;
+mod history;
 mod hostile_servers;
 mod node_fetch;
 mod openapi;

@@ -36,12 +36,7 @@ pub(super) fn is_enabled() -> bool {
 
 /// Logs an acquire that was rejected before it reached a slot, once for each of its keys.
 pub(super) fn rejection(backend: &PolicyBackend, keys: &AcquireKeys, error: &EngineError) {
-    let keys = match keys {
-        AcquireKeys::One(key) => std::slice::from_ref(key),
-        AcquireKeys::Multiple(keys) => keys,
-    };
-
-    for key in keys {
+    for key in keys.as_slice() {
         let policy = &backend.settings().name;
         tracing::debug!(%policy, key = key.as_str(), %error, "acquire rejected");
     }

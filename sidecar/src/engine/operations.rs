@@ -7,6 +7,7 @@ pub(super) mod find_policy;
 pub(super) mod get_lease;
 pub(super) mod grant;
 pub(super) mod handle;
+mod history;
 pub(super) mod inspect;
 pub(super) mod leader;
 pub(super) mod mark;

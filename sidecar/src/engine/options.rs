@@ -238,6 +238,13 @@ pub(super) fn check_range(
 }
 
 impl AcquireKeys {
+    pub(super) fn as_slice(&self) -> &[Key] {
+        match self {
+            Self::One(key) => std::slice::from_ref(key),
+            Self::Multiple(keys) => keys,
+        }
+    }
+
     /// Validates and sorts the keys. Returns the first key to acquire, and the remaining keys in
     /// reverse order, so that `pop` yields the next one.
     pub(super) fn into_first_and_remaining(self) -> Result<(Key, Vec<Key>), EngineError> {

@@ -64,8 +64,10 @@ pub fn settings(
     let ttl = |field, ttl: pawl_crds::ApiDuration| {
         Ttl::try_new(ttl.into()).map_err(|error| field_error(field)(&error))
     };
-    let pattern = |text: &String| {
-        KeyPattern::try_new(text).map_err(|error| field_error("spec.keys.allow")(&error))
+    let patterns = |field, texts: &[String]| {
+        let parse = |text: &String| KeyPattern::try_new(text);
+        let patterns: Result<Vec<_>, _> = texts.iter().map(parse).collect();
+        patterns.map_err(|error| field_error(field)(&error))
     };
 
     let scope = if keys.prefix.is_empty() {
@@ -89,7 +91,8 @@ pub fn settings(
         min_hold: lease.min_hold.map_or(Duration::ZERO, Into::into),
         wait: acquire.wait.into(),
         max_wait: acquire.max_wait.into(),
-        allow: keys.allow.iter().map(pattern).collect::<Result<_, _>>()?,
+        allow: patterns("spec.keys.allow", &keys.allow)?,
+        log: patterns("spec.keys.log", keys.log.as_deref().unwrap_or_default())?,
         max_held: keys.max_held,
         max_waiters: keys.max_waiters,
         requires_token: sidecar.auth == AuthMode::Token,

@@ -14,6 +14,7 @@ mod check;
 mod debug_log;
 mod dev;
 mod golden;
+mod history;
 mod idempotency;
 mod invisible;
 mod key;

@@ -54,7 +54,7 @@ fn losses_beyond_the_rate_limit_are_counted() {
 
     sidecar.signal(Signal::TERM);
 
-    let line = sidecar.wait_for_log("more lost leases");
+    let line = sidecar.wait_for_log(r#"suppressed_outcome="lost""#);
     assert!(
         line.contains("suppressed=3") || line.contains(r#""suppressed":3"#),
         "{line}"

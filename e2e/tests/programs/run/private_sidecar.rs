@@ -69,6 +69,19 @@ fn an_unsupported_trace_protocol_only_causes_a_warning() {
 }
 
 #[test]
+fn the_history_is_printed_only_on_request() {
+    let setup = Setup::new();
+    let output = setup.run("--once-for monday k", "exit 3").assert_exit(3);
+    assert!(!output.contains("outcome"), "{output}");
+
+    let mut run = setup.command("run --backend URL --once-for monday k true");
+    run.env("PAWL_LOG_LEVEL", "error,pawl::history=info");
+    let output = TestProcess::start(&mut run).assert_exit(0);
+    assert_eq!(output.lines().count(), 1, "{output}");
+    assert!(output.contains(r#"outcome="done""#), "{output}");
+}
+
+#[test]
 fn a_waiter_names_the_server_and_the_prefix() {
     let setup = Setup::new();
     let mut holder = setup.run("--set keys.prefix=shop --owner ann k", WORK_SCRIPT);

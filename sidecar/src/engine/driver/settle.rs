@@ -86,6 +86,7 @@ impl EngineState {
                 LeaseChange::Renewed { .. } | LeaseChange::Uncertain,
             ) => {
                 self.publish_lease_state(now, id);
+                self.record_hold_renewal(now, &id);
             }
             (Some(LeaseHolder::Waiter(waiter)), LeaseChange::Lost(reason)) => {
                 self.handle_waiter_key_lost(waiter, (slot, lease), reason);

@@ -8,6 +8,7 @@ use crate::engine::{
     Engine, EngineError, LeaseId, LeaseInfo, RenewOptions, SlotId,
     state::{
         EngineState,
+        history::LeaseHistory,
         lease_table::{ActiveLease, LeasedKey, LeasedKeys},
         slots::LeaseHolder,
         waiters::AcquireResult,
@@ -117,6 +118,7 @@ impl EngineState {
             renewal_counter: None,
             events: None,
             mark: None,
+            history: LeaseHistory::default(),
         };
 
         let waited = now.saturating_since(waiter.started_at);

@@ -6,7 +6,7 @@ use std::{
     future::Future,
     pin::Pin,
     rc::Rc,
-    task::{Context, Poll},
+    task::{Context, Poll, ready},
     time::Duration,
 };
 
@@ -14,7 +14,10 @@ use futures::future::LocalBoxFuture;
 use pawl_lock::{Key, slot::WaiterId};
 
 use super::grant::ClaimedGrant;
-use crate::engine::{Engine, EngineError, LeaseId, state::waiters::AcquireResult};
+use crate::engine::{
+    Engine, EngineError, LeaseId,
+    state::{history::RecordedAcquire, waiters::AcquireResult},
+};
 
 /// A future that resolves to the result of a pending acquire.
 ///
@@ -39,6 +42,8 @@ use crate::engine::{Engine, EngineError, LeaseId, state::waiters::AcquireResult}
 pub struct WaiterHandle {
     engine: Engine,
     state: HandleState,
+    /// Set while the result has yet to go into the history.
+    recorded: Option<Box<RecordedAcquire>>,
 }
 
 /// What a [`WaiterHandle`] is waiting for.
@@ -79,7 +84,17 @@ impl QueuePlace {
 
 impl WaiterHandle {
     pub(crate) const fn new(engine: Engine, state: HandleState) -> Self {
-        Self { engine, state }
+        Self {
+            engine,
+            state,
+            recorded: None,
+        }
+    }
+
+    /// Makes the handle record its result, or its cancellation, in the history.
+    pub(super) fn recorded_as(mut self, acquire: Box<RecordedAcquire>) -> Self {
+        self.recorded = Some(acquire);
+        self
     }
 
     pub(crate) fn place(&self) -> Option<QueuePlace> {
@@ -115,12 +130,8 @@ impl WaiterHandle {
             .state()
             .blocking_error(now, self.place()?.waiter, permits)
     }
-}
 
-impl Future for WaiterHandle {
-    type Output = AcquireResult;
-
-    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+    fn poll_result(&mut self, cx: &mut Context<'_>) -> Poll<AcquireResult> {
         let (id, min_hold) = match &mut self.state {
             HandleState::Queued(id, min_hold) => (*id, *min_hold),
             HandleState::Composed { steps, .. } | HandleState::Refreshing(steps) => {
@@ -144,9 +155,24 @@ impl Future for WaiterHandle {
             ClaimedGrant::Fresh(granted) => Poll::Ready(Ok(granted)),
             stale @ ClaimedGrant::Stale(_) => {
                 self.state = HandleState::Refreshing(Box::pin(self.engine.refresh_grant(stale)));
-                self.poll(cx)
+                self.poll_result(cx)
             }
         }
+    }
+}
+
+impl Future for WaiterHandle {
+    type Output = AcquireResult;
+
+    fn poll(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<Self::Output> {
+        let result = ready!(self.poll_result(cx));
+
+        match (self.recorded.take(), &result) {
+            (Some(acquire), Ok(granted)) => self.engine.record_granted(&acquire, granted),
+            (Some(acquire), Err(error)) => self.engine.record_refused(&acquire, Some(error)),
+            (None, _) => {}
+        }
+        Poll::Ready(result)
     }
 }
 
@@ -155,6 +181,9 @@ impl Drop for WaiterHandle {
         if let HandleState::Queued(id, _) = self.state {
             let now = self.engine.clock().now();
             self.engine.state().cancel_waiter(now, id);
+        }
+        if let Some(acquire) = &self.recorded {
+            self.engine.record_refused(acquire, None);
         }
     }
 }

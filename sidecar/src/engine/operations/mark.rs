@@ -31,8 +31,10 @@ const MAX_BACKOFF: Duration = Duration::from_secs(1);
 pub(crate) struct PendingMark {
     /// The sealed hold that serves the lease.
     pub(super) hold: HoldId,
-    pub(super) occurrence: Occurrence,
+    pub(crate) occurrence: Occurrence,
     pub(super) keep: Duration,
+    /// Whether the owner has reported that the run has succeeded.
+    pub(crate) is_requested: bool,
 }
 
 impl Engine {
@@ -60,11 +62,12 @@ impl Engine {
                 .ended
                 .ensure_ended_as(id, LeaseEnd::Done);
         };
-        let (backend, pending) = {
-            let state = self.state();
-            let lease = state.leases.get(id)?;
-            let pending = lease.mark.as_deref().ok_or(EngineError::NotOnce)?;
-            (Rc::clone(&lease.backend), pending.clone())
+        let (backend, pending, history) = {
+            let mut state = self.state();
+            let lease = state.leases.get_mut(id)?;
+            let pending = lease.mark.as_deref_mut().ok_or(EngineError::NotOnce)?;
+            pending.is_requested = true;
+            (Rc::clone(&lease.backend), pending.clone(), lease.history)
         };
 
         let request = MarkRequest {
@@ -73,8 +76,8 @@ impl Engine {
             token: lease.grants[0].token,
             change: MarkChange::Add {
                 keep: check_keep(&pending.occurrence, keep.unwrap_or(pending.keep))?,
-                occurrence: pending.occurrence,
-                owner: lease.owner,
+                occurrence: pending.occurrence.clone(),
+                owner: lease.owner.clone(),
             },
         };
         let retry_until = lease.deadline.instant();
@@ -90,11 +93,16 @@ impl Engine {
         match self.begin_end(id, end, SlotEvent::Release) {
             Ok(Some(sent)) => sent.await,
             Ok(None) => {}
-            Err(_) => self
-                .state()
-                .leases
-                .ended
-                .overrule(self.clock().now(), *id, end),
+            Err(_) => {
+                let now = self.clock().now();
+                let leases = &mut self.state().leases;
+                if end == LeaseEnd::Done && leases.ended.ensure_ended_as(id, end).is_err() {
+                    let occurrence = &pending.occurrence;
+                    let log = &mut leases.history;
+                    log.record_late_mark(now, &lease, occurrence, history.is_listed);
+                }
+                leases.ended.overrule(now, *id, end);
+            }
         }
         self.state()
             .leases
@@ -162,7 +170,7 @@ impl Engine {
                 let occurrences = mark.map_or(0, |mark| mark.occurrence_count);
                 tracing::warn!(
                     policy = %policy.name(),
-                    key = self.state().leases.losses.format_key(&key),
+                    key = self.state().leases.history.format_key(&key),
                     occurrences,
                     "removed the mark of a key on request"
                 );

@@ -104,7 +104,9 @@ impl Engine {
         let now = self.clock().now();
         let event = SlotEvent::ReleaseWithDelay;
         // An error only means that the lease has already ended.
-        let _ = self.state().end_lease(now, id, LeaseEnd::Released, event);
+        let _ = self
+            .state()
+            .end_lease(now, id, LeaseEnd::Disconnected, event);
     }
 }
 
@@ -160,7 +162,7 @@ impl EngineState {
     /// Releases a lease that nobody has received.
     pub(crate) fn release_now(&mut self, now: Instant, id: &LeaseId) {
         // An error only means that the lease has already ended.
-        let _ = self.end_lease(now, id, LeaseEnd::Released, SlotEvent::Release);
+        let _ = self.end_lease(now, id, LeaseEnd::Undelivered, SlotEvent::Release);
     }
 
     /// Ends a lease because one of its keys was lost, and revokes its other keys.

@@ -86,6 +86,9 @@ impl Engine {
             Some(RenewRefusal::Unknown) => Err(EngineError::UnknownLease),
             None => {
                 lease.ttl = ttl.unwrap_or(lease.ttl);
+                // A lease that its owner does not know of yet is only being refreshed.
+                let leases = &mut state.leases;
+                leases.record_start(now, id, |lease| lease.is_acknowledged);
                 state.lease_info(now, id)
             }
         }

@@ -12,6 +12,10 @@ pub(crate) enum LeaseEnd {
     Lost(LossReason),
     /// Released by its owner.
     Released,
+    /// Released because the stream of its owner has closed.
+    Disconnected,
+    /// Released before any caller had received it.
+    Undelivered,
     /// Released after the backend stored the mark of its `once` run.
     Done,
 }
@@ -58,7 +62,7 @@ impl EndedLeases {
     pub(crate) fn add(&mut self, now: Instant, id: LeaseId, end: LeaseEnd) {
         let (queue, limits) = match end {
             LeaseEnd::Lost(_) => (&mut self.lost, LOST_LIMITS),
-            LeaseEnd::Released | LeaseEnd::Done => (&mut self.released, RELEASED_LIMITS),
+            _ => (&mut self.released, RELEASED_LIMITS),
         };
         queue.push_back((now, id));
         self.ends.insert(id, end);
@@ -138,7 +142,7 @@ impl EndedLeases {
                 reason,
                 cause: self.causes.get(id).cloned(),
             },
-            Some(LeaseEnd::Released | LeaseEnd::Done) => EngineError::Released,
+            Some(_) => EngineError::Released,
             None => EngineError::UnknownLease,
         }
     }

@@ -16,7 +16,7 @@ use tokio::sync::{oneshot, watch};
 
 use super::{
     ended_leases::{EndedLeases, LeaseEnd},
-    losses::LossLog,
+    history::{History, LeaseHistory},
     policy_backend::PolicyBackend,
 };
 use crate::engine::{
@@ -61,6 +61,7 @@ pub(crate) struct ActiveLease {
     /// What to add to the mark when the run is done. Set only for the lease of a
     /// [`once`](crate::engine::operations::once) run.
     pub(crate) mark: Option<Box<PendingMark>>,
+    pub(crate) history: LeaseHistory,
 }
 
 /// What a lease was granted for.
@@ -72,7 +73,7 @@ pub(crate) enum LeaseRole {
     Permit(u8),
     /// It is the result of one step of the acquire of a
     /// [permit](crate::engine::operations::permit). No application knows of it, so it is left out
-    /// of the metrics of leases and the log of losses.
+    /// of the metrics of leases and the history.
     Step,
     /// It is the step that holds the gate of a semaphore. Lists of leases leave it out too.
     Gate,
@@ -140,7 +141,7 @@ impl ActiveLease {
         if let Some(events) = &self.events {
             events.send_replace(Some(match end {
                 LeaseEnd::Lost(reason) => LeaseEvent::Lost { reason },
-                LeaseEnd::Released | LeaseEnd::Done => LeaseEvent::Released,
+                _ => LeaseEvent::Released,
             }));
         }
     }
@@ -154,7 +155,7 @@ pub(crate) type RenewResult = Result<Deadline, RenewRefusal>;
 pub(crate) struct LeaseTable {
     active: IdMap<LeaseId, ActiveLease>,
     pub(crate) ended: EndedLeases,
-    pub(crate) losses: LossLog,
+    pub(crate) history: History,
     /// The pending renewals, each with the channel to its caller and a clone of
     /// [`ActiveLease::renewal_counter`].
     renewals: IdMap<RenewId, (oneshot::Sender<RenewResult>, Rc<()>)>,
@@ -190,6 +191,20 @@ impl LeaseTable {
         self.active.insert(id, lease);
     }
 
+    /// Records the start of an active lease in the history, if the lease meets `condition`.
+    pub(crate) fn record_start(
+        &mut self,
+        now: Instant,
+        id: &LeaseId,
+        condition: impl FnOnce(&ActiveLease) -> bool,
+    ) {
+        if let Some(lease) = self.active.get_mut(id)
+            && condition(lease)
+        {
+            self.history.record_start(now, lease);
+        }
+    }
+
     /// Removes a lease, records how it ended, notifies its subscribers and updates the metrics. The
     /// caller is responsible for notifying the lease's slots. `cause` is the error behind a loss.
     pub(crate) fn close(
@@ -212,8 +227,9 @@ impl LeaseTable {
             return Ok(lease);
         }
 
+        self.history.record_end(now, &lease, end);
         if let LeaseEnd::Lost(reason) = end {
-            self.losses.record(now, &lease, reason);
+            lease.backend.shared.metrics.record_loss(reason);
         }
 
         let held_for = now.saturating_since(lease.granted_instant);
