@@ -294,6 +294,7 @@ macro_rules! conformance {
             tokens::a_renewal_can_request_a_new_token,
             tokens::a_call_for_another_grant_has_no_effect,
             try_locks::a_hold_shows_whether_it_may_be_idle,
+            try_locks::a_hold_can_announce_its_use,
             reasons::a_released_hold_reports_its_min_hold,
             reasons::a_vacant_hold_reports_why_it_is_kept,
             reasons::a_dead_holder_is_not_held_after_its_ttl,

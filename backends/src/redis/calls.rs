@@ -307,6 +307,7 @@ impl ScriptClient {
                     "{grant} state{} {claim}",
                     vacant_state(vacancy)
                 )),
+                _ if request.ends_retention => script.arg(format_args!("{grant} use {claim}")),
                 _ if !request.needs_new_token => script.arg(format_args!("{grant} {claim}")),
                 (None, Some(proposed)) => script.arg(format_args!("{grant} {proposed} {claim}")),
                 (None, None) => script.arg(format_args!("{grant} clock {claim}")),

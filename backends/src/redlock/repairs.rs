@@ -137,6 +137,7 @@ impl Repairs {
         let hold = &mut tracked.hold;
         hold.owner = request.owner.clone();
         hold.token = new_token.unwrap_or(request.token);
+        hold.may_idle &= !request.ends_retention;
         hold.vacancy = request.vacancy.or(hold.vacancy);
         hold.ttl = request.ttl;
         hold.confirmed_at = start;

@@ -266,6 +266,11 @@ impl BusyInfo {
             refresh_in: None,
         }
     }
+
+    /// Returns whether the conflicting hold [may be idle](Holder::may_be_idle).
+    pub fn may_be_idle(&self) -> bool {
+        self.holder.as_ref().is_some_and(|hold| hold.may_be_idle)
+    }
 }
 
 /// A holder, as reported by the backend. Its times come from the server's clock, and are suitable
@@ -323,6 +328,9 @@ pub struct RenewRequest {
     /// Whether the server must extend this specific hold, so that it has the whole ttl. Otherwise
     /// the backend may rely on a recent write of its shared heartbeat.
     pub bypasses_heartbeat: bool,
+    /// Whether the sidecar will not retain the hold after all, so that other sidecars must no
+    /// longer see [`Holder::may_be_idle`]. Only set together with `bypasses_heartbeat`.
+    pub ends_retention: bool,
     /// Set if the hold will serve no further lease. The backend stores this until
     /// the hold ends, and other sidecars see it as [`Holder::reason`].
     pub vacancy: Option<Vacancy>,

@@ -45,6 +45,9 @@
 //!   for `retain` or until another sidecar wants the key, and is not renewed beyond that time. The
 //!   driver disables retention for new holds while retention costs more calls than it saves (see
 //!   [`RetentionStats`]).
+//! * **Announced use.** If another sidecar wants a key whose hold is marked as possibly idle but
+//!   serves a lease, a renewal removes that mark, and the hold is no longer retained. The other
+//!   sidecar polls at doubling intervals while it sees the mark, so that it learns of this soon.
 //! * **Announced reuse.** Both orders rely on hints about remote waiters. If the backend sends them
 //!   only on request, an exclusive hold that has not requested them serves one lease. An acquire
 //!   requests them if its hold may be retained, or if local callers are queueing for the key.
@@ -77,7 +80,8 @@
 //!   backend, so a try-lock that finds the key held is retried once, after 10 ms or two round
 //!   trips, whichever is longer (invariant: Prompt release). If the conflicting hold may be idle,
 //!   the try-lock instead waits in the backend's queue for eight round trips (at least 100 ms, at
-//!   most 500 ms). The other sidecar then releases that hold as it would for any waiter.
+//!   most 500 ms). The other sidecar then releases that hold as it would for any waiter, or
+//!   announces that it is in use, which restores the short period.
 //! * **Reasons.** A refusal has the reason that applies to its waiter (invariant: No silent
 //!   failure). If a hold is kept only for a lock delay, or an exclusive one for a reservation, it
 //!   becomes *vacant*: it serves no further lease, and a renewal tells the backend why it is kept,
@@ -102,6 +106,7 @@
 use std::{sync::Arc, time::Duration};
 
 pub use action::{AcquireRefusal, BackendCall, LeaseChange, RenewRefusal, SlotAction};
+pub use busy::try_lock_grace;
 pub use event::{
     Backoff, CallId, CallResponse, MAX_CALL_TIMEOUT, NewWaiter, RenewId, ShutdownMode, SlotConfig,
     SlotEvent, WaiterId,

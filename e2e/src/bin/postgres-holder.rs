@@ -120,6 +120,7 @@ async fn renew_until_lost(
     let renew = RenewRequest {
         needs_new_token: false,
         bypasses_heartbeat: false,
+        ends_retention: false,
         vacancy: None,
         key: request.key.clone(),
         hold: request.hold,

@@ -64,6 +64,7 @@ pub fn renew_request(attempt: &AcquireRequest, token: BackendToken) -> RenewRequ
         owner: attempt.owner.clone(),
         needs_new_token: false,
         bypasses_heartbeat: false,
+        ends_retention: false,
         vacancy: None,
     }
 }

@@ -91,6 +91,7 @@ impl CasBackend<SimulatedStore> {
             token: self.token_of(request),
             needs_new_token: false,
             bypasses_heartbeat: false,
+            ends_retention: false,
             vacancy: None,
         }
     }

@@ -149,6 +149,8 @@ local function acquire(claim, options, proposed)
 
   if age then
     attempt.kind, attempt.expiry = QUEUED, now + entry_ttl
+    -- A sidecar never retains a hold for which it has waited.
+    attempt.state = STATE_IN_USE
     -- Allow a handover, with two exceptions: a single Redlock node cannot grant the key, and a
     -- shared hold needs a token that is newer than the requests of its leases.
     if sequence ~= '' and attempt.mode == MODE_EXCLUSIVE and not proposed then

@@ -3,7 +3,8 @@
 --
 -- KEYS has the head and the entries of each lock, and then the floors, if any. Each lock has one
 -- request, "GRANT [CHANGE] MODE TTL ID CHANNEL OWNER". If the hold needs a new token, CHANGE is the
--- caller's proposal or "clock". If the hold is vacant, CHANGE is "state" and its new STATE.
+-- caller's proposal or "clock". If the hold is vacant, CHANGE is "state" and its new STATE. If it
+-- will no longer be retained, CHANGE is "use".
 --
 -- Returns one line for each lock:
 -- * "extended TOKEN [MODE AGE]", where TOKEN is 0 if the hold keeps its token.
@@ -19,9 +20,10 @@ local function renew(request)
   local hold, reply = find_hold(id), 'ended'
   if hold and is_grant(hold, grant_token) then
     local new_state = match(change, '^state(%d)')
-    local needs_token = change ~= '' and not new_state
+    local needs_token = change ~= '' and change ~= 'use' and not new_state
     if needs_token then assign_token(hold, next_token(tonumber(change))) end
 
+    if change == 'use' and hold.state == STATE_MAY_IDLE then new_state = STATE_IN_USE end
     hold.state = new_state or hold.state
     extend_hold(hold, ttl, owner)
     reply = 'extended ' .. (needs_token and token or NO_TOKEN) .. format_blocked_waiter(hold)

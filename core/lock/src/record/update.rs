@@ -306,6 +306,7 @@ impl<'a> RecordUpdate<'a> {
 
         let claim = &mut self.record.claims[index];
         claim.extend(request.ttl, &request.owner, self.context.wall_ms);
+        claim.may_idle &= !request.ends_retention;
         if let Some(vacancy) = request.vacancy {
             claim.vacancy = Some(StoredVacancy::Known(vacancy));
             claim.may_idle = false;

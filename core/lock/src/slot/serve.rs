@@ -22,6 +22,10 @@ use crate::{
 /// loop.
 const RETENTION_GRANULARITY: Duration = Duration::from_millis(8);
 
+/// How old a lease must be before its use is announced. A shorter one frees its key sooner than a
+/// try-lock gives up, and its release would have to wait for the announcement.
+const USE_ANNOUNCEMENT_DELAY: Duration = Duration::from_millis(5);
+
 /// Whether the current hold can serve a waiter.
 pub(super) enum Admission {
     /// The waiter can be granted a lease with this token.
@@ -343,8 +347,23 @@ impl Slot {
             || !self.leases.is_empty()
             || self.needed_until(hold) > hold.deadline.instant();
 
+        let announce_at = self.use_announcement_at(hold);
+        let due_at = announce_at.map_or(hold.renew_at, |at| at.min(hold.renew_at));
+
         // An uncertain hold must be confirmed, even if it already lasts long enough.
-        (self.call_in_flight.is_none() && (is_needed || hold.is_uncertain)).then_some(hold.renew_at)
+        (self.call_in_flight.is_none() && (is_needed || hold.is_uncertain)).then_some(due_at)
+    }
+
+    /// Returns when to tell a remote waiter that the hold is not idle, if that is needed (rule:
+    /// Announced use). After a failed renewal, it waits for the regular retry.
+    fn use_announcement_at(&self, hold: &Hold) -> Option<Instant> {
+        if !hold.is_marked_idle || hold.renew_failures > 0 {
+            return None;
+        }
+
+        self.blocked_remote_since(hold)?;
+        let lease = self.leases.iter().next()?;
+        Some(lease.granted_at.saturating_add(USE_ANNOUNCEMENT_DELAY))
     }
 
     /// Starts a renewal. It raises the ttl to cover all leases and the first waiter, and requests a
@@ -353,12 +372,24 @@ impl Slot {
     /// A retry requests no token. A backend may be able to extend the hold but not to assign a
     /// token, and a waiter must not cost the existing leases.
     fn renew_hold(&mut self, now: Instant, actions: &mut Vec<SlotAction>) {
+        let announces_use = matches!(
+            &self.phase,
+            SlotPhase::Holding(hold) if self.use_announcement_at(hold).is_some()
+        );
         let SlotPhase::Holding(hold) = &mut self.phase else {
             return;
         };
 
+        // Once the call is sent, other sidecars may take the hold for one in use, and would skip
+        // their work while it is retained (invariant: Prompt release).
+        if announces_use {
+            hold.attempt.may_idle = false;
+            hold.is_retained = false;
+        }
+        let ends_retention = hold.is_marked_idle && !hold.attempt.may_idle;
+
         // A heartbeat may be older than the call, and would then give less than the whole ttl.
-        let bypasses_heartbeat = !hold.covers_min_hold();
+        let bypasses_heartbeat = ends_retention || !hold.covers_min_hold();
 
         let front = self.queue.front();
         let needs_new_token = front.is_some_and(|front| {
@@ -389,6 +420,7 @@ impl Slot {
             owner: attempt.owner.clone(),
             needs_new_token,
             bypasses_heartbeat,
+            ends_retention,
             vacancy: hold.vacancy,
         };
         self.start_call(now, BackendCall::Renew(request), effective_ttl, actions);

@@ -142,6 +142,22 @@ impl SlotHarness {
         })
     }
 
+    /// Advances the clock in steps of 1 ms, while another sidecar has a hold that may be idle and
+    /// announces nothing. Returns the number of polls.
+    pub(crate) fn poll_idle_hold_for_ms(&mut self, millis: u64) -> usize {
+        let is_call = |action: &SlotAction| matches!(action, SlotAction::Call { .. });
+        let mut polls = 0;
+        for _ in 0..millis {
+            self.advance_ms(1).handle(SlotEvent::Tick);
+            if self.actions.iter().any(is_call) {
+                let (call_id, _) = self.take_call();
+                self.respond(call_id, held_response(true));
+                polls += 1;
+            }
+        }
+        polls
+    }
+
     /// Expects the renewal that tells the backend about a vacancy, and lets it succeed.
     pub(crate) fn confirm_vacancy(&mut self, vacancy: Vacancy) -> &mut Self {
         let (call_id, call) = self.take_call();

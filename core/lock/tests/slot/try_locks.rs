@@ -1,7 +1,8 @@
 //! Try-locks, which are acquires that do not wait (rule: Try-lock grace period).
 
 use pawl_lock::{
-    backend::{AcquireResponse, BusyInfo},
+    BackendError,
+    backend::{AcquireResponse, BusyInfo, RenewResponse},
     lease::{LockMode, QueueOrder, RenewMode},
     slot::{BackendCall, CallResponse, SlotAction, SlotEvent, WaiterId},
 };
@@ -145,17 +146,50 @@ fn try_lock_queues_for_a_hold_that_may_be_idle() {
         .respond(call_id, grant_response(7, None))
         .take_grant();
 
-    // The hold is in use, so the try-lock is refused after 100 ms.
+    // The other sidecar announces that the hold is in use, which the poll after 10 ms shows.
     let mut harness = SlotHarness::new(QueueOrder::Fifo);
     let waiter = queue_try_lock(&mut harness);
-    harness
-        .advance_ms(97)
-        .handle(SlotEvent::Tick)
-        .assert_no_call();
+    let (call_id, _) = harness.advance_ms(10).handle(SlotEvent::Tick).take_call();
+    harness.respond(call_id, busy_response());
+    assert_eq!(take_refused_waiters(&mut harness), [waiter]);
+
+    // An older sidecar announces nothing, so the try-lock is refused after 100 ms.
+    let mut harness = SlotHarness::new(QueueOrder::Fifo);
+    let waiter = queue_try_lock(&mut harness);
+    assert_eq!(harness.poll_idle_hold_for_ms(97), 4);
     assert_eq!(take_refused_waiters(&mut harness), []);
     let (_, backend_call) = harness.advance_ms(1).handle(SlotEvent::Tick).take_call();
     assert!(matches!(backend_call, BackendCall::Abandon(_)));
     assert_eq!(take_refused_waiters(&mut harness), [waiter]);
+}
+
+#[test]
+fn a_hold_that_is_wanted_during_a_lease_announces_its_use_until_that_succeeds() {
+    let (mut harness, lease) = SlotHarness::with_retainable_hold(7);
+    let take_announcement = |harness: &mut SlotHarness| match harness.take_call() {
+        (id, BackendCall::Renew(renewal)) if renewal.ends_retention => id,
+        other => panic!("expected an announcement, found {other:?}"),
+    };
+
+    // A lease that is about to end would only be delayed by the call.
+    harness.handle(SlotEvent::Wanted(remote_waiter(0)));
+    harness.assert_no_call();
+    let call_id = take_announcement(harness.advance_ms(5).handle(SlotEvent::Tick));
+
+    // The retry waits for its backoff.
+    let failure = CallResponse::Renew(Err(BackendError::timeout()));
+    harness.respond(call_id, failure).assert_no_call();
+    let call_id = take_announcement(harness.advance_ms(1_000).handle(SlotEvent::Tick));
+
+    // The try-lock has left, but the next one would not ask for the hold.
+    let extended = RenewResponse::Extended {
+        remote_waiter: None,
+        token: None,
+        valid_for: None,
+    };
+    harness.respond(call_id, CallResponse::Renew(Ok(extended)));
+    let release = harness.release(lease).take_backend_call();
+    assert!(matches!(release, BackendCall::Release(_)), "{release:?}");
 }
 
 #[test]
@@ -175,10 +209,7 @@ fn slow_calls_extend_the_grace_period_for_an_idle_hold() {
             .respond(call_id, possibly_idle_response());
 
         if round_trip_ms * 2 < wait_ms {
-            harness
-                .advance_ms(wait_ms - round_trip_ms * 2 - 1)
-                .handle(SlotEvent::Tick)
-                .assert_no_call();
+            harness.poll_idle_hold_for_ms(wait_ms - round_trip_ms * 2 - 1);
             assert_eq!(take_refused_waiters(&mut harness), []);
             harness.advance_ms(1).handle(SlotEvent::Tick);
         }

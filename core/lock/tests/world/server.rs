@@ -302,6 +302,8 @@ impl ReferenceLock {
                     .expires_at
                     .max(now.saturating_add(request.ttl.as_duration()));
 
+                held.may_idle &= !request.ends_retention;
+
                 let mode = held.mode;
                 let token = request.needs_new_token.then(|| {
                     self.last_token += 1;
