@@ -19,6 +19,7 @@ mod shared_servers;
 pub(crate) mod slow_handshakes;
 pub(crate) mod stalls;
 pub(crate) mod standbys;
+pub(crate) mod tries;
 
 /// Defines a test for each scenario, on a backend of [`shared_servers`].
 macro_rules! scenario_tests {
@@ -43,6 +44,8 @@ macro_rules! shared_key_tests {
             forced_exits::a_second_signal_frees_no_key,
             fresh_grants::a_caller_that_waited_gets_at_least_half_of_the_ttl,
             fresh_grants::the_min_hold_of_several_keys_counts_from_the_grant,
+            tries::a_holder_that_is_asked_announces_its_use,
+            tries::only_a_permit_that_may_be_free_is_tried,
         );
 
         #[tokio::test]

@@ -263,7 +263,8 @@ fn a_caller_skips_only_if_every_permit_is_in_use() {
     });
 }
 
-/// The backend is slow, so that the permits cannot all be confirmed at the same instant.
+/// Inspections fail, so that the caller must queue at the permits. The backend is slow, so that
+/// they cannot all be confirmed at the same instant.
 #[test]
 fn a_caller_does_not_skip_on_old_confirmations() {
     with_harness(SPEC, async |harness| {
@@ -272,15 +273,19 @@ fn a_caller_does_not_skip_on_old_confirmations() {
         let _engine = other.start_engine();
         let leases = take_all(&other, 8).await;
         harness.set_latency(BackendOperation::Acquire, Duration::from_millis(100));
+        let failure = ScriptedResponse::Fail(ErrorCategory::Unavailable, CallOutcome::NotApplied);
+        harness.script.set(BackendOperation::Inspect, failure);
 
         let skipping = AcquireOptions {
             skips_if_held: true,
             ..permits(8, 30)
         };
         let mut waiter = harness.begin_acquire("gpu", skipping).unwrap();
-        // This is enough for the first try, and for the confirmation of at least one permit.
-        for _ in 0..19 {
+        // After the first try, half a second is enough to confirm the permits.
+        let mut steps_in_queue = 0;
+        while steps_in_queue < 10 {
             assert!(poll_once(&mut waiter).is_none());
+            steps_in_queue += u32::from(waiter.place().is_some());
             harness.advance(Duration::from_millis(50)).await;
         }
 
