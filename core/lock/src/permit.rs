@@ -79,8 +79,7 @@ impl SemaphoreKeys {
     /// # Errors
     /// Fails if the base key is too long for the suffixes.
     pub fn new(base: &Key, count: PermitCount) -> Result<Self, InvalidNameError> {
-        let with_suffix =
-            |suffix: &str| Key::try_new(&format!("{}{SEPARATOR}{suffix}", base.as_str()));
+        let with_suffix = |suffix: &str| with_suffix(base, suffix);
 
         let mut permits = vec![base.clone()];
         for number in 1..count.get() {
@@ -108,6 +107,19 @@ pub fn base_key(key: &str) -> Option<&str> {
         .then_some(base)
 }
 
+/// Returns every key that [belongs to](belongs_to) `base`, for any number of permits.
+pub fn related_keys(base: &Key) -> impl Iterator<Item = Key> {
+    let permits = (1..PermitCount::MAX).map(|number| number.to_string());
+    let gates = (2..=PermitCount::MAX).map(|count| format!("{GATE_MARKER}{count}"));
+
+    let suffixed = permits.chain(gates).flat_map(|it| with_suffix(base, &it));
+    std::iter::once(base.clone()).chain(suffixed)
+}
+
+fn with_suffix(base: &Key, suffix: &str) -> Result<Key, InvalidNameError> {
+    Key::try_new(&format!("{base}{SEPARATOR}{suffix}"))
+}
+
 /// Returns whether `key` is `base` itself, one of its permits, or one of its gates.
 pub fn belongs_to(key: &str, base: &str) -> bool {
     key == base || base_key(key) == Some(base)
@@ -116,6 +128,20 @@ pub fn belongs_to(key: &str, base: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn the_related_keys_are_those_of_every_semaphore() {
+        let base = Key::try_new("gpu").unwrap();
+        let mut expected = std::collections::BTreeSet::new();
+        for count in 1..=PermitCount::MAX {
+            let keys = keys("gpu", count.into()).unwrap();
+            expected.extend(keys.permits.into_iter().chain(keys.gate));
+        }
+
+        let mut related: Vec<Key> = related_keys(&base).collect();
+        related.sort();
+        assert_eq!(related, Vec::from_iter(expected));
+    }
 
     fn keys(base: &str, count: u64) -> Result<SemaphoreKeys, InvalidNameError> {
         SemaphoreKeys::new(

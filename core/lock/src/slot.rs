@@ -112,7 +112,8 @@ pub use event::{
     SlotEvent, WaiterId,
 };
 use jitter::Jitter;
-use leases::{ActiveLeases, EndedLease};
+use lease_set::ActiveLeases;
+use leases::EndedLease;
 use phase::{Hold, RemoteWaiterState, SlotPhase};
 use queue::{LocalWaiter, WaiterQueue};
 pub use retention::RetentionStats;
@@ -133,6 +134,7 @@ mod calls;
 mod end;
 mod event;
 mod jitter;
+mod lease_set;
 mod leases;
 mod phase;
 mod poll;
@@ -341,17 +343,13 @@ impl Slot {
             }
             SlotEvent::Renew { lease, id, ttl } => self.renew_lease(now, lease, id, ttl, actions),
             SlotEvent::Touch(lease) => {
-                if let Some(lease) = self.leases.get_mut(lease) {
-                    lease.record_activity(now);
-                }
+                self.leases.update(lease, |it| it.record_activity(now));
             }
             SlotEvent::Attach { lease, is_attached } => {
                 self.attach(now, lease, is_attached);
             }
             SlotEvent::Orphaned { lease, since } => {
-                if let Some(lease) = self.leases.get_mut(lease) {
-                    lease.mark_orphaned(now, since);
-                }
+                self.leases.update(lease, |it| it.mark_orphaned(now, since));
             }
             SlotEvent::Release(lease) => self.release_lease(now, lease, actions),
             SlotEvent::ReleaseWithDelay(lease) => self.release_with_delay(now, lease, actions),

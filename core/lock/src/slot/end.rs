@@ -125,9 +125,13 @@ impl Slot {
     /// (rule: Reasons). The default notice alone is too short to be worth a call, and a shared hold
     /// can serve further leases during a reservation.
     fn vacate_if_unused(&mut self, now: Instant) {
+        if !self.leases.is_empty() {
+            return;
+        }
+
         let has_lock_delay = self.lock_delay_until().is_some();
         let is_reserved = self.reserved_until() > now.saturating_add(DEFAULT_NOTICE);
-        let (SlotPhase::Holding(hold), true) = (&mut self.phase, self.leases.is_empty()) else {
+        let SlotPhase::Holding(hold) = &mut self.phase else {
             return;
         };
 
@@ -324,8 +328,11 @@ impl Slot {
         actions: &mut Vec<SlotAction>,
     ) {
         let config = Arc::clone(&self.config);
-        let (Some(active), SlotPhase::Holding(hold)) = (self.leases.get_mut(lease), &self.phase)
-        else {
+        let new_ttl = self.leases.update(lease, |active| {
+            active.renew(now, ttl, config);
+            active.ttl
+        });
+        let (Some(ttl), SlotPhase::Holding(hold)) = (new_ttl, &self.phase) else {
             actions.push(SlotAction::RenewFinished {
                 id,
                 result: Err(RenewRefusal::Unknown),
@@ -333,10 +340,10 @@ impl Slot {
             return;
         };
 
-        active.renew(now, ttl, config);
-        if can_renew_locally(now, hold, active.ttl) {
-            let deadline = active.deadline(now, hold.deadline);
-            active.record_reported_expiry(deadline.instant());
+        let report = |active: &mut ActiveLease| active.report_deadline(now, hold.deadline);
+        if can_renew_locally(now, hold, ttl)
+            && let Some(deadline) = self.leases.update(lease, report)
+        {
             actions.push(SlotAction::LeaseChanged {
                 lease,
                 change: LeaseChange::Renewed { deadline },
@@ -361,7 +368,7 @@ impl Slot {
     ) {
         let leases = &mut self.leases;
         self.pending_renewals.retain(|(id, lease, requested_at)| {
-            let Some(active) = leases.get_mut(*lease) else {
+            let Some(active) = leases.get(*lease) else {
                 return false;
             };
 
@@ -369,9 +376,8 @@ impl Slot {
                 && hold.attempt.ttl >= active.ttl
                 && hold.covers_min_hold();
             let is_finished = is_covered || can_renew_locally(now, hold, active.ttl);
-            if is_finished {
-                let deadline = active.deadline(now, hold.deadline);
-                active.record_reported_expiry(deadline.instant());
+            let report = |active: &mut ActiveLease| active.report_deadline(now, hold.deadline);
+            if is_finished && let Some(deadline) = leases.update(*lease, report) {
                 actions.push(SlotAction::RenewFinished {
                     id: *id,
                     result: Ok(deadline),

@@ -150,6 +150,13 @@ impl ActiveLease {
         self.reported_expiry = self.reported_expiry.max(until);
     }
 
+    /// Returns the lease's [deadline](Self::deadline), and records that its owner is told of it.
+    pub(super) fn report_deadline(&mut self, now: Instant, hold_deadline: Deadline) -> Deadline {
+        let deadline = self.deadline(now, hold_deadline);
+        self.record_reported_expiry(deadline.instant());
+        deadline
+    }
+
     /// Returns until when the key must stay reserved if the sidecar ends this lease at `now`. An
     /// owner with an open stream is notified, and needs only its notice. Any other owner relies on
     /// the reported expiry.
@@ -238,68 +245,5 @@ pub(super) struct EndedLease {
 impl EndedLease {
     pub(super) fn closed_until(&self) -> Instant {
         self.reserved_until.saturating_add(self.lock_delay)
-    }
-}
-
-/// The leases of one hold. There can be more than one only in shared mode.
-#[derive(Clone, Debug, Default)]
-pub(super) struct ActiveLeases(Vec<ActiveLease>);
-
-impl ActiveLeases {
-    pub(super) fn push(&mut self, lease: ActiveLease) {
-        // Nearly every hold has one lease, and a vector would make room for four.
-        if self.0.capacity() == 0 {
-            self.0.reserve_exact(1);
-        }
-        self.0.push(lease);
-    }
-
-    pub(super) fn get(&self, id: LeaseRef) -> Option<&ActiveLease> {
-        self.0.iter().find(|lease| lease.id == id)
-    }
-
-    pub(super) fn get_mut(&mut self, id: LeaseRef) -> Option<&mut ActiveLease> {
-        self.0.iter_mut().find(|lease| lease.id == id)
-    }
-
-    pub(super) fn remove(&mut self, id: LeaseRef) -> Option<ActiveLease> {
-        let index = self.0.iter().position(|lease| lease.id == id)?;
-        Some(self.0.swap_remove(index))
-    }
-
-    /// Removes and returns one lease that has ended by `now`, with the reason.
-    pub(super) fn pop_ended(&mut self, now: Instant) -> Option<(ActiveLease, LossReason)> {
-        let (index, reason) = self
-            .0
-            .iter()
-            .enumerate()
-            .find_map(|(index, lease)| Some((index, lease.end_reason(now)?)))?;
-        Some((self.0.swap_remove(index), reason))
-    }
-
-    pub(super) fn pop(&mut self) -> Option<ActiveLease> {
-        self.0.pop()
-    }
-
-    pub(super) fn iter(&self) -> impl Iterator<Item = &ActiveLease> + Clone {
-        self.0.iter()
-    }
-
-    /// Returns when the first lease will end, assuming that the hold lasts that long.
-    pub(super) fn next_end(&self) -> Option<Instant> {
-        self.0.iter().map(ActiveLease::ends_at).min()
-    }
-
-    /// Returns when the last lease will end, assuming that the hold lasts that long.
-    pub(super) fn last_end(&self) -> Option<Instant> {
-        self.0.iter().map(ActiveLease::ends_at).max()
-    }
-
-    pub(super) fn longest_ttl(&self) -> Option<Ttl> {
-        self.0.iter().map(|lease| lease.ttl).max()
-    }
-
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
     }
 }

@@ -44,26 +44,22 @@ impl Slot {
     /// Records that a deadline from [`Slot::lease`] was reported to the lease's owner, in a
     /// response or on a stream. The slot records the deadlines of grants and renewals by itself.
     pub fn record_reported_expiry(&mut self, lease: LeaseRef, until: Deadline) {
-        if let Some(lease) = self.leases.get_mut(lease) {
-            lease.record_reported_expiry(until.instant());
-        }
+        self.leases
+            .update(lease, |it| it.record_reported_expiry(until.instant()));
     }
 
     /// Records that the owner opened or closed a stream. Unlike [`super::SlotEvent::Attach`], this
     /// does not advance the state machine, so the driver can call it while it is completing a
     /// grant.
     pub fn attach(&mut self, now: Instant, lease: LeaseRef, is_attached: bool) {
-        if let Some(lease) = self.leases.get_mut(lease) {
-            lease.attach(self.latest_instant.max(now), is_attached);
-        }
+        let now = self.latest_instant.max(now);
+        self.leases.update(lease, |it| it.attach(now, is_attached));
     }
 
     /// Raises the lease's notice: how long the key stays closed after a stream has reported the
     /// lease as lost. The notice never extends past the reported expiry.
     pub fn extend_notice(&mut self, lease: LeaseRef, notice: Duration) {
-        if let Some(lease) = self.leases.get_mut(lease) {
-            lease.extend_notice(notice);
-        }
+        self.leases.update(lease, |it| it.extend_notice(notice));
     }
 
     /// Changes the maximum lifetime of a lease, which counts from its grant. The lease still lasts
@@ -71,11 +67,11 @@ impl Slot {
     /// an event afterwards, because the slot's next wake-up may have changed.
     pub fn set_max_hold(&mut self, now: Instant, lease: LeaseRef, max_hold: Duration) {
         let now = self.latest_instant.max(now);
-        if let Some(lease) = self.leases.get_mut(lease)
-            && lease.end_reason(now).is_none()
-        {
-            lease.set_max_hold(max_hold);
-        }
+        self.leases.update(lease, |lease| {
+            if lease.end_reason(now).is_none() {
+                lease.set_max_hold(max_hold);
+            }
+        });
     }
 
     /// Makes an exclusive lease the last one that its hold serves, and keeps the key closed for

@@ -13,5 +13,6 @@ mod polls;
 mod queue;
 mod refusals;
 mod revocations;
+mod shared_leases;
 mod try_locks;
 mod unknown_outcomes;

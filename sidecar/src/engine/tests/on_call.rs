@@ -143,7 +143,9 @@ fn a_long_overview_yields_and_a_key_finds_what_it_leaves_out() {
         assert_eq!((view.leases.len(), view.lease_count), (1_000, 2_503));
         assert!(view.leases.iter().all(|it| it.held_for.as_secs() == 1));
 
-        let view = engine.overview(&policy, Some(&key("young"))).await;
+        // The list of one key does not visit the others, so it needs a single turn.
+        let young = key("young");
+        let view = poll_once(&mut Box::pin(engine.overview(&policy, Some(&young)))).unwrap();
         let keys: Vec<_> = view.leases.iter().map(|it| it.key.as_str()).collect();
         assert_eq!((keys, view.lease_count), (vec!["young", "young~1"], 2));
     });
