@@ -253,16 +253,20 @@ paths:
     delete:
       operationId: forget
       tags: [locks]
-      summary: Remove the mark of a key
-      description: Takes the key's lock for a moment. Afterwards all occurrences can run again. After 503, repeat the call.
+      summary: Remove the mark of a key, or one of its occurrences
+      description: Takes the key's lock for a moment. Afterwards those occurrences can run again. After 503, repeat the call.
       parameters:
+        - name: occurrence
+          in: query
+          description: The only run to forget. By default, all are forgotten.
+          schema: { allOf: [{ $ref: "#/components/schemas/Occurrence" }, { type: string, minLength: 1 }] }
         - name: wait
           in: query
           description: How long to queue for the key. Default `acquire.wait`, at most `acquire.maxWait`.
           schema: { $ref: "#/components/schemas/Duration" }
       responses:
         "200":
-          description: The key has no mark any more, or had none.
+          description: Those occurrences are no longer done, or never were.
           content:
             application/json:
               schema: { $ref: "#/components/schemas/ForgottenMark" }
@@ -908,7 +912,7 @@ components:
       additionalProperties: true
       required: [forgotten]
       properties:
-        forgotten: { description: How many occurrences the mark listed., type: integer, minimum: 0 }
+        forgotten: { description: How many occurrences were forgotten., type: integer, minimum: 0 }
     BrokenLease:
       type: object
       additionalProperties: true

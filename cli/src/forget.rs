@@ -1,14 +1,14 @@
-//! `pawl forget`, which removes the mark of a key.
+//! `pawl forget`, which removes the mark of a key, or one of its occurrences.
 
 use std::{cell::Cell, time::Duration};
 
-use pawl_lock::Key;
+use pawl_lock::{Key, Occurrence, name::InvalidNameError};
 
 use crate::{
     duration,
     error::CliError,
     print_stdout,
-    sidecar::{RESPONSE_TIMEOUT, SidecarClient, SidecarOptions},
+    sidecar::{RESPONSE_TIMEOUT, SidecarClient, SidecarOptions, encode_key},
 };
 
 /// The options of `pawl forget`.
@@ -18,6 +18,9 @@ pub(crate) struct ForgetOptions {
     /// acquire.maxWait
     #[arg(short, long, default_value = "0s", value_name = "DURATION", value_parser = duration::parse)]
     wait: Duration,
+    /// Forget only this run, as --once-for or `pawl who` names it
+    #[arg(long, value_name = "NAME", value_parser = parse_occurrence)]
+    occurrence: Option<Occurrence>,
     /// The key of the job
     #[arg(value_parser = crate::args::parse_any_key)]
     key: Key,
@@ -25,13 +28,23 @@ pub(crate) struct ForgetOptions {
     sidecar: SidecarOptions,
 }
 
-/// Executes `pawl forget`. It fails if the key had no mark, because the key or the server is then
-/// probably not the one that the user meant.
+/// Refuses an empty name, which usually comes from an unset variable.
+fn parse_occurrence(name: &str) -> Result<Occurrence, InvalidNameError> {
+    match name {
+        "" => Err(InvalidNameError::Empty),
+        name => name.parse(),
+    }
+}
+
+/// Executes `pawl forget`. It fails if there was nothing to forget, because the key, the occurrence
+/// or the server is then probably not the one that the user meant.
 pub(crate) fn forget(options: &ForgetOptions) -> Result<(), CliError> {
     let sidecar = SidecarClient::new(&options.sidecar)?;
     sidecar.report_location();
     let path = sidecar.key_path("once", &options.key);
-    let path = format!("{path}?wait={}", duration::format(options.wait));
+    let only = options.occurrence.as_ref();
+    let filter = only.map_or_default(|name| format!("&occurrence={}", encode_key(name.as_str())));
+    let path = format!("{path}?wait={}{filter}", duration::format(options.wait));
 
     let timeout = options.wait.saturating_add(RESPONSE_TIMEOUT);
     let attempts = Cell::new(0);
@@ -41,16 +54,22 @@ pub(crate) fn forget(options: &ForgetOptions) -> Result<(), CliError> {
     })?;
 
     let key = options.key.as_str();
-    match response["forgotten"].as_u64().unwrap_or(0) {
-        0 if attempts.get() > 1 => Err(CliError::Failed(format!(
-            "{key} has no mark; an earlier attempt that appeared to fail may have removed it"
-        ))),
-        0 => Err(CliError::Failed(format!("{key} has no mark"))),
-        1 => print_stdout(format_args!(
-            "forgot 1 occurrence of {key}, which can run again"
-        )),
-        count => print_stdout(format_args!(
-            "forgot {count} occurrences of {key}, which can run again"
-        )),
+    let count = response["forgotten"].as_u64().unwrap_or(0);
+    if count == 0 {
+        let suffix = only.map_or_default(|name| format!(" for {name}"));
+        let doubt = match attempts.get() {
+            1 => "",
+            _ => "; an earlier attempt that appeared to fail may have removed it",
+        };
+        return Err(CliError::Failed(format!(
+            "{key} has no mark{suffix}{doubt}"
+        )));
     }
+
+    let runs = match (only, count) {
+        (Some(name), _) => format!("the occurrence {name}"),
+        (None, 1) => "1 occurrence".into(),
+        (None, count) => format!("{count} occurrences"),
+    };
+    print_stdout(format_args!("forgot {runs} of {key}, which can run again"))
 }

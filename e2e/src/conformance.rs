@@ -284,6 +284,7 @@ macro_rules! conformance {
             jobs::each_occurrence_expires_on_its_own,
             jobs::a_mark_lists_the_last_occurrences,
             jobs::forgetting_removes_all_occurrences,
+            jobs::forgetting_one_occurrence_keeps_the_others,
             jobs::a_key_stays_closed_for_its_remaining_min_hold,
             expiry::a_repeated_acquire_extends_a_hold,
             expiry::the_lock_delay_follows_a_loss,

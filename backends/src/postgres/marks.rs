@@ -86,6 +86,15 @@ impl Connection {
                 self.call_for_key(SqlCall::AddToMark, key, &extra_params)
                     .await?
             }
+            MarkChange::ForgetOccurrence(occurrence) => {
+                let extra_params: [SqlParam<'_>; 3] = [
+                    (&hold, Type::TEXT),
+                    (&token, Type::INT8),
+                    (&OccurrenceDigest::of(occurrence).to_string(), Type::TEXT),
+                ];
+                self.call_for_key(SqlCall::ForgetOccurrence, key, &extra_params)
+                    .await?
+            }
             MarkChange::Forget => {
                 self.call_for_key(
                     SqlCall::ForgetMark,

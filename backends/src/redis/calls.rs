@@ -400,15 +400,20 @@ impl ScriptClient {
         script.arg(request.hold).arg(grant).arg(request.token);
         script.arg(millis(TOMBSTONE_MARGIN));
 
-        if let MarkChange::Add {
-            occurrence,
-            owner,
-            keep,
-        } = &request.change
-        {
-            script.arg(OccurrenceDigest::of(occurrence));
-            script.arg(millis(*keep)).arg(MAX_OCCURRENCES);
-            script.arg(owner).arg(occurrence);
+        match &request.change {
+            MarkChange::Add {
+                occurrence,
+                owner,
+                keep,
+            } => {
+                script.arg(OccurrenceDigest::of(occurrence));
+                script.arg(millis(*keep)).arg(MAX_OCCURRENCES);
+                script.arg(owner).arg(occurrence);
+            }
+            MarkChange::ForgetOccurrence(occurrence) => {
+                script.arg(OccurrenceDigest::of(occurrence));
+            }
+            MarkChange::Forget => {}
         }
 
         reply::decode(&connection.invoke(&script).await?, reply::parse_mark_change)

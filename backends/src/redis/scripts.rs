@@ -136,7 +136,7 @@ pub static READ_MARK: LazyLock<Script> = script!(
     include_str!("scripts/read_mark.lua")
 );
 
-/// Adds an occurrence to a key's mark, or forgets the mark.
+/// Adds an occurrence to a key's mark, or forgets one or all of its occurrences.
 pub static CHANGE_MARK: LazyLock<Script> = script!(
     "#!lua flags=allow-oom\n",
     include_str!("scripts/prelude.lua"),

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use pawl_lock::{
     BackendError, Key, Occurrence,
     backend::{CallOutcome, ErrorCategory},
-    mark::{Mark, MarkChange, MarkRequest, MarkResponse},
+    mark::{Mark, MarkRequest, MarkResponse},
 };
 
 use super::nodes::NodeSet;
@@ -75,7 +75,7 @@ pub(super) async fn change(
     nodes: &Arc<NodeSet>,
     request: &MarkRequest,
 ) -> Result<MarkResponse, BackendError> {
-    let is_forget = request.change == MarkChange::Forget;
+    let is_forget = request.change.is_removal();
     let needed = if is_forget {
         nodes.quorum.nodes()
     } else {
@@ -128,7 +128,7 @@ async fn change_on_node(
     // A node that may not vote gets no holds. That prevents forgetting until it may vote again, so
     // the caller needs to know the reason.
     let longest_ttl = nodes.longest_ttl.get();
-    if request.change == MarkChange::Forget
+    if request.change.is_removal()
         && response == MarkResponse::NotOwner
         && let Some(finding) = node.ineligibility_finding(&connection, longest_ttl)
     {

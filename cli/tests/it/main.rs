@@ -10,6 +10,7 @@
 #![allow(clippy::unwrap_used, clippy::panic, reason = "tests")]
 
 mod descendants;
+mod forget;
 mod input;
 mod limits;
 mod loss;

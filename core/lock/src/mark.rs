@@ -75,6 +75,15 @@ pub enum MarkChange {
     },
     /// Removes the mark with all of its occurrences.
     Forget,
+    /// Removes one occurrence, as if it had expired. The mark still describes its newest run.
+    ForgetOccurrence(Occurrence),
+}
+
+impl MarkChange {
+    /// Returns whether the change forgets one or all occurrences.
+    pub const fn is_removal(&self) -> bool {
+        matches!(self, Self::Forget | Self::ForgetOccurrence(_))
+    }
 }
 
 /// The response to [`Backend::change_mark`](crate::Backend::change_mark).
@@ -137,9 +146,16 @@ impl<const MAX: usize> OccurrenceList<MAX> {
     /// Expired entries keep their place. The result therefore does not depend on the clock, and a
     /// writer whose clock is ahead cannot drop an entry that is still valid.
     pub fn add(&mut self, digest: OccurrenceDigest, until_ms: i64) {
-        self.0.retain(|ListEntry(other, _)| *other != digest);
+        self.remove(digest);
         self.0.insert(0, ListEntry(digest, until_ms));
         self.0.truncate(MAX);
+    }
+
+    /// Removes the entry for an occurrence, and returns whether there was one.
+    pub fn remove(&mut self, digest: OccurrenceDigest) -> bool {
+        let before = self.0.len();
+        self.0.retain(|ListEntry(other, _)| *other != digest);
+        self.0.len() < before
     }
 
     /// Returns whether the list has an entry for the occurrence that is valid at `wall_ms`.

@@ -7,7 +7,7 @@ use hyper::body::Incoming;
 use super::{
     ApiState, acquire, body,
     error::ApiError,
-    fields::{ForgetQuery, ListQuery},
+    fields::ListQuery,
     idempotency::IdempotencyKey,
     lease, lock, query,
     request::Request,
@@ -89,8 +89,8 @@ fn call_handler(
         }
         ApiVerb::AcquireMultiple => acquire::start(api, verb, policy()?, None, request),
         ApiVerb::Forget => {
-            let ForgetQuery { wait } = query::parse(request.query)?;
-            Ok(lock::forget(api, policy()?, key()?, wait))
+            let query = query::parse(request.query)?;
+            Ok(lock::forget(api, policy()?, key()?, query))
         }
         ApiVerb::Inspect => Ok(lock::inspect(api, policy()?, key()?)),
         ApiVerb::Overview => {

@@ -91,6 +91,9 @@ pub struct ReleaseQuery {
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct ForgetQuery {
+    /// The only run to forget.
+    #[serde(deserialize_with = "occurrence")]
+    pub(super) occurrence: Option<Occurrence>,
     #[serde(deserialize_with = "duration")]
     pub(super) wait: Option<Duration>,
 }

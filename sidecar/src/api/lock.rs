@@ -1,13 +1,18 @@
 //! Handlers for the verbs that address a policy but do not grant a lease.
 
-use std::{rc::Rc, time::Duration};
+use std::rc::Rc;
 
 use http::StatusCode;
 use pawl_lock::Key;
 
 use super::{
-    ApiState, body::BodyError, error::ApiError, fields::BreakBody, response::Response,
-    step::NextStep, view,
+    ApiState,
+    body::BodyError,
+    error::ApiError,
+    fields::{BreakBody, ForgetQuery},
+    response::Response,
+    step::NextStep,
+    view,
 };
 use crate::engine::Policy;
 
@@ -55,16 +60,16 @@ pub(super) fn inspect(api: &ApiState, policy: Rc<Policy>, key: Key) -> NextStep 
     }))
 }
 
-/// `DELETE /v1/once/{policy}/{key}`: removes the mark of a key.
+/// `DELETE /v1/once/{policy}/{key}`: removes the mark of a key, or one of its occurrences.
 pub(super) fn forget(
     api: &ApiState,
     policy: Rc<Policy>,
     key: Key,
-    wait: Option<Duration>,
+    ForgetQuery { occurrence, wait }: ForgetQuery,
 ) -> NextStep {
     let engine = api.engine.clone();
     NextStep::Cancellable(Box::pin(async move {
-        let count = engine.forget(&policy, key, wait).await?;
+        let count = engine.forget(&policy, key, occurrence, wait).await?;
         Ok(Response::json(view::render_forget(count)))
     }))
 }

@@ -100,6 +100,12 @@ impl RecordUpdate<'_> {
                 self.is_changed = true;
             }
             MarkChange::Forget => self.is_changed |= earlier.is_some(),
+            MarkChange::ForgetOccurrence(occurrence) => {
+                self.record.mark = earlier;
+                if let Some(mark) = &mut self.record.mark {
+                    self.is_changed |= mark.list.remove(OccurrenceDigest::of(occurrence));
+                }
+            }
         }
 
         MarkResponse::Applied

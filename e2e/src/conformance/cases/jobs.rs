@@ -7,7 +7,7 @@ use pawl_lock::{
     Deadline, Key,
     backend::{AcquireRequest, ReleaseRequest, RenewResponse},
     lease::LockMode,
-    mark::{MAX_OCCURRENCES, MarkRequest, MarkResponse},
+    mark::{MAX_OCCURRENCES, MarkChange, MarkRequest, MarkResponse},
 };
 use tokio::time::{Instant, sleep};
 
@@ -15,7 +15,7 @@ use crate::{
     conformance::{CaseContext, context::SHORT_TTL},
     harness::{
         AcquireRequestExt as _, BackendHandle, LONG_TTL, TIMEOUT, done_request, expect_response,
-        forget_request, owner, release_request, wait_for,
+        forget_request, occurrence, owner, release_request, wait_for,
     },
 };
 
@@ -201,6 +201,51 @@ pub async fn forgetting_removes_all_occurrences(cx: &CaseContext) {
     succeed(cx, &b, &key, "tuesday", LONG_KEEP).await;
     assert!(a.is_done(&key, "tuesday").await && !a.is_done(&key, "monday").await);
     assert!(a.is_done(&other_key, "monday").await);
+}
+
+/// Only the holder can forget an occurrence. The mark still describes its newest run, and ends with
+/// its last occurrence.
+pub async fn forgetting_one_occurrence_keeps_the_others(cx: &CaseContext) {
+    let [a, b] = cx.sidecars().await;
+    let key = cx.new_key();
+    for name in ["monday", "tuesday", "wednesday"] {
+        succeed(cx, &a, &key, name, LONG_KEEP).await;
+    }
+    let newest = b.read_mark(&key).await.expect("a mark").last_success;
+
+    let hold = cx.attempt(&key, &a.profile());
+    let token = a.acquire_when_free(&hold, TIMEOUT).await.token;
+    let forget = |name| MarkRequest {
+        change: MarkChange::ForgetOccurrence(occurrence(name)),
+        ..forget_request(&hold, token)
+    };
+    for name in ["wednesday", "wednesday", "never"] {
+        a.expect_applied(&forget(name)).await;
+        let mark = b.read_mark(&key).await.expect("a mark");
+        assert_eq!(mark.occurrence_count, 2);
+        assert_eq!(mark.last_success.occurrence, newest.occurrence);
+        assert_eq!(mark.last_success.token, newest.token);
+    }
+    assert!(b.is_done(&key, "monday").await && !b.is_done(&key, "wednesday").await);
+    a.expect_released(&hold, token).await;
+
+    // A late copy of the request does not undo the repeated run.
+    succeed(cx, &b, &key, "wednesday", LONG_KEEP).await;
+    let late = a.change_mark(&forget("wednesday")).await;
+    assert_eq!(late, MarkResponse::NotOwner);
+    assert!(a.is_done(&key, "wednesday").await);
+
+    let hold = cx.attempt(&key, &a.profile());
+    let token = a.acquire_when_free(&hold, TIMEOUT).await.token;
+    for name in ["monday", "wednesday", "tuesday"] {
+        assert!(b.is_done(&key, name).await, "{name}");
+        let request = MarkRequest {
+            change: MarkChange::ForgetOccurrence(occurrence(name)),
+            ..forget_request(&hold, token)
+        };
+        a.expect_applied(&request).await;
+    }
+    assert_eq!(b.read_mark(&key).await, None);
 }
 
 /// After an early release, the key stays closed for the remaining `minHold` rather than for the

@@ -110,8 +110,8 @@ impl Engine {
             .ensure_ended_as(id, LeaseEnd::Done)
     }
 
-    /// Removes a key's mark, so that all of its occurrences can run again. Returns their number,
-    /// which is 0 if the key has no mark.
+    /// Removes `occurrence` from a key's mark, or else the whole mark, so that those runs can be
+    /// repeated. Returns how many of them were done.
     ///
     /// The mark is removed under a lease of its own, so the call waits for a run in progress, for
     /// up to `wait`. Dropping the future releases that lease, and the mark may have been removed.
@@ -123,6 +123,7 @@ impl Engine {
         &self,
         policy: &Rc<Policy>,
         key: Key,
+        occurrence: Option<Occurrence>,
         wait: Option<Duration>,
     ) -> Result<usize, EngineError> {
         let started = self.clock().now();
@@ -146,10 +147,12 @@ impl Engine {
             key: key.clone(),
             hold: hold.ok_or_else(not_forgotten)?,
             token: lease.grants[0].token,
-            change: MarkChange::Forget,
+            change: occurrence
+                .clone()
+                .map_or(MarkChange::Forget, MarkChange::ForgetOccurrence),
         };
         let retry_until = lease.deadline.instant().min(started.saturating_add(wait));
-        let read = || backend.opened.client.read_mark(&key, None);
+        let read = || backend.opened.client.read_mark(&key, occurrence.as_ref());
         let mark = self
             .call_with_retries(
                 &backend,
@@ -165,19 +168,22 @@ impl Engine {
         // As in `mark_done`, the backend's response decides the result.
         let _ = self.release(&id).await;
 
-        match response {
-            MarkResponse::Applied => {
-                let occurrences = mark.map_or(0, |mark| mark.occurrence_count);
-                tracing::warn!(
-                    policy = %policy.name(),
-                    key = self.state().leases.history.format_key(&key),
-                    occurrences,
-                    "removed the mark of a key on request"
-                );
-                Ok(occurrences)
-            }
-            MarkResponse::NotOwner => Err(not_forgotten()),
+        if response == MarkResponse::NotOwner {
+            return Err(not_forgotten());
         }
+
+        let occurrences = mark.map_or(0, |mark| match occurrence {
+            Some(_) => usize::from(mark.is_done),
+            None => mark.occurrence_count,
+        });
+        tracing::warn!(
+            policy = %policy.name(),
+            key = self.state().leases.history.format_key(&key),
+            occurrence = occurrence.as_ref().map(Occurrence::as_str),
+            occurrences,
+            "removed the mark of a key on request"
+        );
+        Ok(occurrences)
     }
 
     /// Returns the newest successful run of a key, or `None` if the key has no mark. This changes
@@ -243,12 +249,12 @@ impl Engine {
         let call = || backend.opened.client.change_mark(request);
         let summarize = |response: &MarkResponse| match (response, &request.change) {
             (MarkResponse::Applied, MarkChange::Add { .. }) => "written",
-            (MarkResponse::Applied, MarkChange::Forget) => "forgotten",
+            (MarkResponse::Applied, _) => "forgotten",
             (MarkResponse::NotOwner, _) => "not_owner",
         };
         let class = match request.change {
             MarkChange::Add { .. } => QueryClass::Completion,
-            MarkChange::Forget => QueryClass::Admitted,
+            MarkChange::Forget | MarkChange::ForgetOccurrence(_) => QueryClass::Admitted,
         };
         self.call_with_retries(backend, class, &request.key, call, summarize, retry_until)
             .await

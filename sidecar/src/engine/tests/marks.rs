@@ -67,7 +67,7 @@ async fn forget(harness: &Harness, seconds: u64) -> Result<usize, EngineError> {
 
     let wait = Some(Duration::from_secs(seconds));
     let policy = harness.policy();
-    harness.engine.forget(&policy, key("a"), wait).await
+    harness.engine.forget(&policy, key("a"), None, wait).await
 }
 
 fn script_marks(harness: &Harness, response: ScriptedResponse) {
