@@ -535,6 +535,9 @@ components:
       minLength: 1
       maxLength: 128
       pattern: "^[^\\x00-\\x1f\\x7f]+$"
+    Host:
+      description: The pod or host of a sidecar, which is its `--identity`. Absent if that sidecar is too old to store it.
+      type: string
     Occurrence:
       type: string
       description: |
@@ -766,6 +769,7 @@ components:
       required: [owner, mode]
       properties:
         owner: { $ref: "#/components/schemas/Owner" }
+        host: { $ref: "#/components/schemas/Host" }
         mode: { $ref: "#/components/schemas/Mode" }
         fencingToken: { $ref: "#/components/schemas/FencingToken" }
         since: { type: string, format: date-time }
@@ -796,6 +800,7 @@ components:
           type: string
           enum: [held, overdue, lock_delay, min_hold, reserved, contended, recovering]
         owner: { $ref: "#/components/schemas/Owner" }
+        host: { $ref: "#/components/schemas/Host" }
         mode: { $ref: "#/components/schemas/Mode" }
         fencingToken: { $ref: "#/components/schemas/FencingToken" }
         since: { type: string, format: date-time }
@@ -836,6 +841,7 @@ components:
       properties:
         policy: { $ref: "#/components/schemas/PolicyName" }
         backend: { type: string }
+        host: { $ref: "#/components/schemas/Host" }
         leases:
           description: Oldest first.
           type: array

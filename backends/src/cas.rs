@@ -15,14 +15,19 @@
 //!   [heartbeat](pawl_lock::record::heartbeat). If its slot stops renewing it, this module releases
 //!   it, because the heartbeat would otherwise extend it for as long as the process lives.
 
-use std::{collections::HashMap, pin::Pin, sync::Arc, time::Duration};
+use std::{
+    collections::HashMap,
+    pin::Pin,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use async_trait::async_trait;
 use futures::future::try_join_all;
 use parking_lot::Mutex;
 use pawl_kit::clock::Clock;
 use pawl_lock::{
-    Backend, BackendError, HoldId, Instant, Key, Occurrence, Ttl,
+    Backend, BackendError, HoldId, Instant, Key, Occurrence, Owner, Ttl,
     backend::{
         AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendProfile,
         CallOutcome, ErrorCategory, EventHandler, Finding, KeyInspection, ReleaseRequest,
@@ -73,6 +78,7 @@ const CLEANUP_INTERVAL: Duration = Duration::from_millis(500);
 pub struct CasBackend<S> {
     store: S,
     local: LocalState,
+    host: OnceLock<Owner>,
     /// One mutex per ttl, which serializes its beats. Renewals that wait for the mutex share the
     /// beat that is in flight.
     beat_mutexes: Mutex<HashMap<Duration, Arc<tokio::sync::Mutex<()>>>>,
@@ -88,6 +94,7 @@ impl<S: Store> CasBackend<S> {
         Self {
             store,
             local: LocalState::new(clock, has_watches),
+            host: OnceLock::new(),
             beat_mutexes: Mutex::default(),
             next_sweep: tokio::sync::Mutex::default(),
         }
@@ -389,7 +396,7 @@ impl<S: Store> Backend for CasBackend<S> {
         self.local.record_request(request);
 
         let updating = self.update_record(&request.key, |update| {
-            UnverifiedResponse::acquire(update, request)
+            UnverifiedResponse::acquire(update, request, self.host.get())
         });
         let (response, revision) = updating.await?;
         self.finish_acquire(request, response, revision).await
@@ -421,7 +428,7 @@ impl<S: Store> Backend for CasBackend<S> {
             request
                 .next
                 .as_ref()
-                .map(|next| UnverifiedResponse::acquire(update, next))
+                .map(|next| UnverifiedResponse::acquire(update, next, self.host.get()))
                 .transpose()
         });
 
@@ -490,6 +497,10 @@ impl<S: Store> Backend for CasBackend<S> {
 
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {
         self.store.check().await
+    }
+
+    fn set_host(&self, host: &Owner) {
+        self.host.get_or_init(|| host.clone());
     }
 
     fn set_ttls(&self, ttl: Ttl, max_ttl: Ttl) {

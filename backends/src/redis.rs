@@ -49,7 +49,7 @@ use std::{pin::Pin, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use pawl_lock::{
-    Backend, BackendError, HoldId, Key, Occurrence, Ttl,
+    Backend, BackendError, HoldId, Key, Occurrence, Owner, Ttl,
     backend::{
         AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendEvent,
         BackendProfile, CallOutcome, ErrorCategory, EventHandler, Finding, KeyInspection,
@@ -547,6 +547,10 @@ impl Backend for RedisBackend {
         findings.extend(self.check_permissions().await?);
         findings.extend(self.check_address().await);
         Ok(findings)
+    }
+
+    fn set_host(&self, host: &Owner) {
+        self.scripts.set_host(host);
     }
 
     fn set_ttls(&self, ttl: Ttl, _: Ttl) {

@@ -36,7 +36,7 @@ use async_trait::async_trait;
 use futures::future::{join, join_all};
 use pawl_kit::clock::Clock;
 use pawl_lock::{
-    Backend, BackendError, Key, Occurrence, Ttl,
+    Backend, BackendError, Key, Occurrence, Owner, Ttl,
     backend::{
         AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendEvent,
         BackendProfile, EventHandler, Finding, KeyInspection, ReleaseRequest, ReleaseResponse,
@@ -206,6 +206,10 @@ impl Backend for RedlockBackend {
 
     fn disconnect(&self) -> bool {
         self.nodes.disconnect()
+    }
+
+    fn set_host(&self, host: &Owner) {
+        self.nodes.scripts.set_host(host);
     }
 
     fn set_ttls(&self, _: Ttl, max_ttl: Ttl) {

@@ -8,7 +8,10 @@ use serde_json::{Value, json};
 use crate::{
     error::CliError,
     print_stderr, print_stdout,
-    show::{array_items, describe_key, describe_other_permits, format_age, is_free, plain_text},
+    show::{
+        array_items, describe_key, describe_other_permits, format_age, holder_name, is_free,
+        plain_text,
+    },
     sidecar::{RESPONSE_TIMEOUT, SidecarClient, SidecarOptions},
 };
 
@@ -135,8 +138,8 @@ impl BreakArgs {
 }
 
 fn describe_holder(holder: &Value) -> String {
-    let [owner, mode, token] =
-        ["owner", "mode", "fencingToken"].map(|field| plain_text(&holder[field]));
+    let owner = holder_name(holder);
+    let [mode, token] = ["mode", "fencingToken"].map(|field| plain_text(&holder[field]));
     let age = format_age(&holder["heldForMs"]).unwrap_or_default();
     format!("{owner} ({mode}) for {age}, with token {token}")
 }

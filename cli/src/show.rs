@@ -128,7 +128,7 @@ pub(crate) fn who_has_permits(
         None => describe_waiters(&permits[0]),
         Some(gate) if gate["held"] == true => format!(
             "the first waiter is {}; behind it, {}",
-            plain_text(&gate["owner"]),
+            holder_name(gate),
             describe_waiters(gate)
         ),
         Some(gate) if gate["waitingCallers"].as_u64() > Some(0) => describe_waiters(gate),
@@ -185,8 +185,11 @@ pub(crate) fn list(options: &ShowOptions, only_key: Option<&Key>) -> Result<(), 
 fn format_overview(overview: &Value) -> String {
     let [policy, leases, waiters] =
         ["policy", "leaseCount", "waiters"].map(|field| plain_text(&overview[field]));
+    let host = overview["host"]
+        .as_str()
+        .map_or_default(|host| format!(" on {host}"));
     let mut parts = vec![format!(
-        "policy {policy}; leases: {leases}; waiters: {waiters}"
+        "policy {policy}{host}; leases: {leases}; waiters: {waiters}"
     )];
 
     let header = [
@@ -233,7 +236,7 @@ impl ShowOptions {
 /// Describes who holds a key, or why else it would be refused, given the API's state of the key.
 pub(crate) fn describe_key(state: &Value) -> String {
     let describe = |holder: &Value| {
-        let owner = plain_text(&holder["owner"]);
+        let owner = holder_name(holder);
         let mode = plain_text(&holder["mode"]);
         let since = format_age(&holder["heldForMs"])
             .map(|age| format!(" since {}, for {age}", plain_text(&holder["since"])));
@@ -255,6 +258,15 @@ pub(crate) fn describe_key(state: &Value) -> String {
             }
             format!("{text}; it was granted to {holders}")
         }
+    }
+}
+
+/// Names a holder's owner and its host, unless that is unknown or the owner's name too.
+pub(crate) fn holder_name(holder: &Value) -> String {
+    let owner = plain_text(&holder["owner"]);
+    match holder.get("host").map(plain_text) {
+        Some(host) if host != owner => format!("{owner} on {host}"),
+        _ => owner,
     }
 }
 

@@ -323,6 +323,8 @@ macro_rules! conformance {
             inspection::inspect_shows_holders_and_waiters,
             inspection::renewal_shows_the_new_owner,
             inspection::a_busy_response_shows_the_holder,
+            hosts::a_hold_shows_its_host_beside_any_owner,
+            hosts::a_hold_never_shows_the_host_of_an_earlier_one,
             contention::all_waiters_are_served_under_load,
         );
         $crate::conformance!(@@on_dedicated

@@ -9,7 +9,7 @@
 
 use parking_lot::Mutex;
 use pawl_lock::{
-    BackendError,
+    BackendError, Owner,
     backend::{AcquireRequest, AcquireResponse, CallOutcome, ErrorCategory},
     record::{CapacityError, FloorRecord, RecordCodec as _, RecordUpdate, RecordVersion},
 };
@@ -84,9 +84,15 @@ impl UnverifiedResponse {
     pub(super) fn acquire(
         update: &mut RecordUpdate<'_>,
         request: &AcquireRequest,
+        host: Option<&Owner>,
     ) -> Result<Self, CapacityError> {
+        let response = update.acquire(request)?;
+        if let (AcquireResponse::Granted(_), Some(host)) = (&response, host) {
+            update.record_host(request.hold, host);
+        }
+
         Ok(Self {
-            response: update.acquire(request)?,
+            response,
             is_provisional: update.record.is_provisional,
         })
     }
@@ -139,7 +145,7 @@ impl<S: Store> CasBackend<S> {
 
             // With the floor that was just read, this assigns a larger token.
             let updating = self.update_record(&request.key, |update| {
-                UnverifiedResponse::acquire(update, request)
+                UnverifiedResponse::acquire(update, request, self.host.get())
             });
             (unverified, revision) = updating.await?;
         }

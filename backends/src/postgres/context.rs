@@ -3,14 +3,14 @@
 use std::{
     collections::HashMap,
     sync::{
-        Arc,
+        Arc, OnceLock,
         atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
     },
     time::Duration,
 };
 
 use parking_lot::Mutex;
-use pawl_lock::{BackendError, HoldId, Instant, Ttl};
+use pawl_lock::{BackendError, HoldId, Instant, Owner, Ttl, name::percent};
 use tokio::sync::watch;
 
 use super::{
@@ -32,6 +32,8 @@ pub(super) struct BackendContext {
     pub(super) config: PostgresConfig,
     pub(super) events: Arc<EventSink>,
     pub(super) response_timeout: Arc<ResponseTimeout>,
+    /// The value of the setting `pawl.host`.
+    encoded_host: OnceLock<String>,
     /// The policy's maximum ttl, in milliseconds.
     max_ttl_ms: AtomicU32,
     pub(super) history: ClusterHistory,
@@ -60,6 +62,7 @@ impl BackendContext {
         let context = Self {
             events: Arc::default(),
             response_timeout: Arc::new(ResponseTimeout::with_max(MAX_RESPONSE_TIMEOUT)),
+            encoded_host: OnceLock::new(),
             max_ttl_ms: AtomicU32::new(0),
             history: ClusterHistory::default(),
             independent_servers: IndependentServerDetector::new(config.endpoint.to_string()),
@@ -74,6 +77,17 @@ impl BackendContext {
 
         context.set_ttls(context.config.ttl, context.config.max_ttl);
         context
+    }
+
+    /// Implements [`pawl_lock::Backend::set_host`].
+    pub(super) fn set_host(&self, host: &Owner) {
+        self.encoded_host
+            .get_or_init(|| percent::encode_word(host.as_str()).into_owned());
+    }
+
+    /// Returns the value of the setting `pawl.host`, which has no character that SQL must escape.
+    pub(super) fn encoded_host(&self) -> &str {
+        self.encoded_host.get().map_or("", String::as_str)
     }
 
     /// Applies the policy's default and maximum ttl. Returns whether the maximum has increased.

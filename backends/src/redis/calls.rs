@@ -1,6 +1,6 @@
 //! Translates each backend call into one script invocation.
 
-use std::{fmt::Display, time::Duration};
+use std::{fmt::Display, sync::OnceLock, time::Duration};
 
 use pawl_lock::{
     BackendError, BackendToken, HoldId, Instant, Key, Occurrence, Owner, Ttl,
@@ -10,6 +10,7 @@ use pawl_lock::{
     },
     lease::{LockMode, QueueOrder},
     mark::{MAX_OCCURRENCES, Mark, MarkChange, MarkRequest, MarkResponse, OccurrenceDigest},
+    name::percent,
 };
 
 use super::{
@@ -52,6 +53,8 @@ pub(crate) struct ScriptClient {
     prefix: String,
     /// The suffix of this sidecar's channel: its id in hexadecimal.
     channel: String,
+    /// What precedes the claim of a new entry: the addition that names this sidecar's host.
+    claim_additions: OnceLock<String>,
     /// How long a head that no floor covers is kept after its last use, in milliseconds.
     keep_tokens_millis: u64,
     role: ServerRole,
@@ -107,6 +110,7 @@ impl ScriptClient {
                 ServerRole::RedlockNode => format!("pawl:redlock:{{{scope}|"),
             },
             channel: format!("{sidecar_id:016x}"),
+            claim_additions: OnceLock::new(),
             keep_tokens_millis: millis(keep_tokens),
             role,
             has_recovery_pause: false,
@@ -119,6 +123,16 @@ impl ScriptClient {
             has_recovery_pause,
             ..self
         }
+    }
+
+    /// Implements [`pawl_lock::Backend::set_host`].
+    pub(crate) fn set_host(&self, host: &Owner) {
+        self.claim_additions
+            .get_or_init(|| format!(";host={} ", percent::encode_word(host.as_str())));
+    }
+
+    fn claim_additions(&self) -> &str {
+        self.claim_additions.get().map_or("", String::as_str)
     }
 
     /// Returns the `GRANT` argument for a hold with this token (see `scripts/prelude.lua`). A
@@ -235,7 +249,8 @@ impl ScriptClient {
         proposed_token: Option<u64>,
     ) {
         let claim = self.format_claim(request.mode, request.ttl, request.hold, &request.owner);
-        script.arg(format_args!("{} {claim}", u8::from(request.may_idle)));
+        let state = u8::from(request.may_idle);
+        script.arg(format_args!("{}{state} {claim}", self.claim_additions()));
 
         let order = match request.order {
             QueueOrder::Fifo => "fifo",
@@ -454,7 +469,8 @@ impl ScriptClient {
         let expiry = hold.confirmed_at.saturating_add(hold.ttl.as_duration());
 
         let mut script = self.invocation(&REPAIR, &[hold.key.as_str()]);
-        script.arg(format_args!("{state} {claim}")).arg(hold.token);
+        script.arg(format_args!("{}{state} {claim}", self.claim_additions()));
+        script.arg(hold.token);
         script.arg(millis(now.saturating_since(hold.granted_at)));
         script.arg(millis(expiry.saturating_since(now)));
 

@@ -17,7 +17,12 @@
 //!
 //! Source: <https://redis.io/docs/latest/operate/oss_and_stack/reference/cluster-spec/>.
 
-use std::{collections::HashMap, pin::Pin, sync::Arc, time::Duration};
+use std::{
+    collections::HashMap,
+    pin::Pin,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use async_trait::async_trait;
 use futures::{
@@ -27,7 +32,7 @@ use futures::{
 };
 use parking_lot::Mutex;
 use pawl_lock::{
-    Backend, BackendError, Key, Occurrence, Ttl,
+    Backend, BackendError, Key, Occurrence, Owner, Ttl,
     backend::{
         AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendProfile,
         CallOutcome, ErrorCategory, EventHandler, Finding, KeyInspection, ReleaseRequest,
@@ -79,6 +84,7 @@ pub struct RedisClusterBackend {
     seeds: Vec<String>,
     scope: Scope,
     sidecar_id: u64,
+    host: OnceLock<Owner>,
     /// Only used to compute the hash slots of keys. Each node has its own client for calls.
     scripts: ScriptClient,
     map: Mutex<HashSlotMap<Arc<RedisBackend>>>,
@@ -115,6 +121,7 @@ impl RedisClusterBackend {
             seeds: nodes,
             scope,
             sidecar_id,
+            host: OnceLock::new(),
             map: Mutex::default(),
             last_refresh: AsyncMutex::default(),
             map_changed: Notify::new(),
@@ -158,6 +165,10 @@ impl RedisClusterBackend {
                 memory: Arc::clone(&self.recovery_memory),
             },
         );
+        if let (Ok(node), Some(host)) = (&node, self.host.get()) {
+            node.set_host(host);
+        }
+
         node.map(Arc::new).map_err(|error| {
             BackendError::new(
                 ErrorCategory::Protocol,
@@ -450,6 +461,10 @@ impl Backend for RedisClusterBackend {
         }
 
         Ok(findings)
+    }
+
+    fn set_host(&self, host: &Owner) {
+        self.host.get_or_init(|| host.clone());
     }
 
     fn set_ttls(&self, ttl: Ttl, _: Ttl) {

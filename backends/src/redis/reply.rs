@@ -14,6 +14,7 @@ use pawl_lock::{
     },
     lease::LockMode,
     mark::{LastSuccess, Mark, MarkResponse},
+    name::percent,
 };
 use redis::Value;
 
@@ -79,6 +80,8 @@ fn parse_waiter(text: &str) -> Option<RemoteWaiter> {
 
 fn parse_holder(text: &str) -> Option<Holder> {
     let [mode, token, held_for, expires_in, state, id, owner] = split_fields(text);
+    let (id, additions) = id.split_once(';').unwrap_or((id, ""));
+    let host = additions.split(';').find_map(|it| it.strip_prefix("host="));
     Some(Holder {
         id: id.parse().ok(),
         mode: parse_mode(mode)?,
@@ -86,6 +89,7 @@ fn parse_holder(text: &str) -> Option<Holder> {
         held_for: parse_millis(held_for),
         expires_in: parse_millis(expires_in),
         owner: owner.parse().ok()?,
+        host: host.and_then(|host| percent::decode(host).ok()?.parse().ok()),
         may_be_idle: state == "1",
         reason: match state {
             "0" | "1" => BusyReason::Held,

@@ -226,6 +226,7 @@ mod tests {
         Holder {
             id: Some(HoldId::from_bits(token.into())),
             owner: Owner::try_new(owner).unwrap(),
+            host: None,
             mode: LockMode::Exclusive,
             token: BackendToken::try_new(token).ok(),
             held_for: None,

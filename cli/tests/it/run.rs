@@ -35,7 +35,8 @@ fn a_busy_key_exits_with_75_or_is_waited_for_beyond_max_wait() {
     let (mut holder, _) = fixture.start_holder("--owner ann k", "");
 
     let mut first = fixture.run("k", "echo first >> order");
-    first.wait_for_output("waiting at position 1: k is held by ann (exclusive) since 20");
+    first.wait_for_output("waiting at position 1: k is held by ann on ");
+    first.wait_for_output(" (exclusive) since 20");
     let mut second = fixture.run("-w 2h30m k", "echo second >> order");
     second.wait_for_output("waiting at position 2");
 

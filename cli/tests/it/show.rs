@@ -1,12 +1,15 @@
 //! The subcommands other than `run`.
 
-use pawl_fixtures::cli::{CliFixture, EXIT_LOST, EXIT_UNAVAILABLE, EXIT_USAGE};
+use pawl_fixtures::cli::{
+    CliFixture, EXIT_BUSY, EXIT_LOST, EXIT_UNAVAILABLE, EXIT_USAGE, MEMORY_BACKEND,
+};
 use rustix::process::Signal;
 use serde_json::Value;
 
 #[test]
 fn who_and_list_show_the_holder() {
-    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    let fixture = CliFixture::new(MEMORY_BACKEND);
+    let _sidecar = fixture.start_listening_sidecar(&["--identity", "web-1"]);
     assert_eq!(
         fixture.pawl("who k").assert_exit(0),
         "k is free; callers waiting here: 0; sidecars in the backend's queue: 0\n"
@@ -15,10 +18,14 @@ fn who_and_list_show_the_holder() {
     let _holder = fixture.start_holder("--owner ann k", "echo $PAWL_FENCING_TOKEN > token");
     let who = fixture.pawl("who k").assert_exit(0);
     assert!(
-        who.starts_with("k is held by ann (exclusive) since 20"),
+        who.starts_with("k is held by ann on web-1 (exclusive) since 20"),
         "{who}"
     );
     assert_eq!(fixture.key_state()["owner"], "ann");
+    assert_eq!(fixture.key_state()["host"], "web-1");
+    fixture
+        .run("-n k", "true")
+        .assert_exit_with(EXIT_BUSY, "held by ann on web-1");
 
     let list = fixture.pawl("list").assert_exit(0);
     let lines: Vec<&str> = list.lines().collect();
@@ -33,7 +40,10 @@ fn who_and_list_show_the_holder() {
         )),
         "{list}"
     );
-    assert!(lines[0].ends_with("; leases: 1; waiters: 0"), "{list}");
+    assert!(
+        lines[0].ends_with(" on web-1; leases: 1; waiters: 0"),
+        "{list}"
+    );
     assert!(lines[2].ends_with("stream"), "{list}");
 
     let waiter = fixture.run("--owner bob k", "true");

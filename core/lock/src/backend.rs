@@ -136,6 +136,10 @@ pub trait Backend: Send + Sync + 'static {
     /// the finding is a [recovery pause](Finding::recovering).
     async fn check(&self) -> Result<Vec<Finding>, BackendError>;
 
+    /// Names the sidecar's pod or host, which its holds then show as [`Holder::host`]. Call this
+    /// once, before any other call.
+    fn set_host(&self, host: &Owner);
+
     /// Applies a change to the policy's default and maximum ttl. Existing holds and calls in flight
     /// are not affected. The default implementation does nothing, which suits backends that do not
     /// depend on these values.
@@ -281,6 +285,9 @@ pub struct Holder {
     pub id: Option<HoldId>,
     /// The holder's display name.
     pub owner: Owner,
+    /// The name of its sidecar's pod or host, unless that sidecar is too old to store it. A slot
+    /// leaves this out for its own hold.
+    pub host: Option<Owner>,
     /// Whether it holds the key exclusively or shared.
     pub mode: LockMode,
     /// The token of its hold, if the backend reports it.

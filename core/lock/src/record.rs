@@ -56,12 +56,12 @@ pub const FORMAT_VERSION: u32 = 1;
 pub const MAX_CLAIMS: usize = 500;
 
 /// The maximum size of a stored value, which still fits into the annotations of a Kubernetes Lease.
-/// It is enough for [`MAX_CLAIMS`] claims and a full mark, unless most of the owners' names consist
-/// of characters that JSON escapes.
+/// It is enough for [`MAX_CLAIMS`] claims and a full mark, unless the owners' names consist of
+/// characters that JSON escapes, or hundreds of shared holds have the longest names and hosts.
 pub const MAX_RECORD_BYTES: usize = 260_000;
 
 /// A record with at most this many claims is never larger than [`MAX_RECORD_BYTES`].
-const CLAIMS_THAT_ALWAYS_FIT: usize = 400;
+const CLAIMS_THAT_ALWAYS_FIT: usize = 280;
 
 /// The number of random low bits in a [`LockRecord::revision`].
 const REVISION_RANDOM_BITS: u32 = 20;
@@ -116,6 +116,9 @@ pub struct Claim {
     /// The display name of the owner.
     #[serde(with = "codec::text")]
     pub owner: Owner,
+    /// The pod or host of the hold's sidecar. Queue entries and older versions leave it out.
+    #[serde(default, skip_serializing_if = "codec::is_default")]
+    host: Option<String>,
     /// The millisecond of the hold's token, or 0 for a queue entry.
     #[serde(default, skip_serializing_if = "codec::is_default")]
     pub token: u64,
@@ -351,6 +354,7 @@ impl Claim {
         Self {
             id: request.hold,
             owner: request.owner.clone(),
+            host: None,
             token: 0,
             block: 0,
             mode: request.mode,

@@ -5,6 +5,7 @@ pub mod events;
 pub mod exclusion;
 pub mod expiry;
 pub mod faults;
+pub mod hosts;
 pub mod inspection;
 pub mod jobs;
 pub mod late_calls;

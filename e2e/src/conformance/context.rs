@@ -17,7 +17,7 @@ use pawl_lock::{
 
 use super::{ServerCapabilities, TestServer};
 use crate::harness::{
-    AcquireRequestExt as _, BackendHandle, acquire_request, is_wakeup, key, wait_for,
+    AcquireRequestExt as _, BackendHandle, acquire_request, is_wakeup, key, owner, wait_for,
 };
 
 /// A ttl that is short enough for a case to wait until it expires.
@@ -75,6 +75,13 @@ impl CaseContext {
     /// Starts a sidecar in the given scope.
     pub async fn sidecar_in(&self, scope: &Scope) -> BackendHandle {
         BackendHandle::spawn(self.server.connect(scope).await).resending_after(RESEND_AFTER)
+    }
+
+    /// Starts a sidecar in the case's scope that names its pod or host.
+    pub async fn sidecar_on(&self, host: &str) -> BackendHandle {
+        let backend = self.server.connect(&self.scope).await;
+        backend.set_host(&owner(host));
+        BackendHandle::spawn(backend).resending_after(RESEND_AFTER)
     }
 
     /// Starts `N` sidecars in the case's scope.

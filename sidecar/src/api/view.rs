@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use pawl_kit::clock::WallTime;
 use pawl_lock::{
-    BackendError, FencingToken, Instant, Key, LossReason, PolicyName, backend::BusyReason,
+    BackendError, FencingToken, Instant, Key, LossReason, Owner, PolicyName, backend::BusyReason,
     lease::RenewMode, mark::LastSuccess,
 };
 use serde::Serialize;
@@ -77,6 +77,7 @@ pub(super) fn render_key(
 ) -> Vec<u8> {
     let put_holder = |json: &mut JsonWriter, holder: &HolderInfo| {
         json.put("owner", holder.owner.as_str());
+        json.put_some("host", holder.host.as_ref().map(Owner::as_str));
         json.put("mode", holder.mode.as_str());
         json.put_some("fencingToken", holder.token.map(FencingToken::get));
         json.put_some("since", holder.held_for.map(|time| now.minus(time)));
@@ -132,6 +133,7 @@ pub(super) fn render_overview_of_all(views: &[PolicyView], hidden_count: usize) 
 fn put_overview(json: &mut JsonWriter, view: &PolicyView) {
     json.put("policy", view.name.as_str());
     json.put("backend", view.backend);
+    json.put("host", view.host.as_str());
 
     json.put_list("leases", &view.leases, |json, lease| {
         json.put("key", lease.key.as_str());

@@ -214,7 +214,7 @@ fn describe_busy_permits(permits: Option<PermitCount>) -> String {
 
 /// Completes the sentence "The key K …".
 fn describe_busy_key(reason: BusyReason, holder: Option<&HolderInfo>) -> String {
-    let owner = holder.map_or("another owner", |holder| holder.owner.as_str());
+    let owner = holder.map_or_else(|| "another owner".into(), HolderInfo::name);
     match reason {
         BusyReason::Held => format!("is held by {owner}"),
         BusyReason::Overdue => format!("is still locked by {owner}, which appears to be dead"),

@@ -33,6 +33,8 @@ pub struct KeyInfo {
 pub struct HolderInfo {
     /// The holder's display name.
     pub owner: Owner,
+    /// The pod or host of the holder's sidecar, unless that sidecar is too old to store it.
+    pub host: Option<Owner>,
     /// Whether the key is held exclusively or shared.
     pub mode: LockMode,
     /// The holder's fencing token. For a hold of another sidecar, this is the token of the hold's
@@ -44,10 +46,21 @@ pub struct HolderInfo {
     pub expires_in: Option<Duration>,
 }
 
+impl HolderInfo {
+    /// Names the owner and its host, unless that is the owner's name too.
+    pub fn name(&self) -> String {
+        match self.host.as_ref().filter(|host| **host != self.owner) {
+            Some(host) => format!("{} on {host}", self.owner),
+            None => self.owner.to_string(),
+        }
+    }
+}
+
 impl From<Holder> for HolderInfo {
     fn from(holder: Holder) -> Self {
         Self {
             owner: holder.owner,
+            host: holder.host,
             mode: holder.mode,
             token: holder.token.map(BackendToken::first),
             held_for: holder.held_for,
@@ -64,6 +77,8 @@ pub struct PolicyView {
     pub name: PolicyName,
     /// The backend's name, such as `redis`.
     pub backend: &'static str,
+    /// The name of this sidecar's pod or host.
+    pub host: Owner,
     /// The active leases, oldest first. A multi-key lease has one entry for each key.
     pub leases: Vec<LeaseSummary>,
     /// The total number of lease entries, including those that are not listed.

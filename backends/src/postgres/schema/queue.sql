@@ -169,7 +169,8 @@ BEGIN
   END IF;
 
   RETURN json_build_object(
-    'reason', v_reason, 'holder', v_holder, 'ahead', r.total, 'retry_ms', "pawl".milliseconds(v_until - v_now),
-    'refresh_ms', "pawl".milliseconds(r.entry_left - v_keep / 7), 'now_us', "pawl".microseconds(v_now))::text;
+    'reason', v_reason, 'holder', v_holder, 'host', CASE WHEN v_holder IS NOT NULL THEN r.additions -> 'host' END, 'ahead', r.total,
+    'retry_ms', "pawl".milliseconds(v_until - v_now), 'refresh_ms', "pawl".milliseconds(r.entry_left - v_keep / 7),
+    'now_us', "pawl".microseconds(v_now))::text;
 END
 $$;

@@ -5,7 +5,8 @@
 -- commands. It must write the same head as grant() and save_head() would.
 local stored_head = call('GET', HEAD)
 do
-  local claim, _, proposed_token = unpack(ARGV, 2)
+  local additions, claim = split_claim(ARGV[2])
+  local proposed_token = ARGV[4]
 
   -- Each of these is nil unless the fast path applies.
   local last_token = not stored_head and NO_TOKEN or match(stored_head, '^pawl1 (%d+) %-$')
@@ -21,7 +22,8 @@ do
     and (not FLOORS or call('ZADD', FLOORS, 'GT', 'CH', token_text, floor_member(HEAD)) == 1)
   then
     -- "pawl1 TOKEN MORE EXPIRY SINCE EXTRA CLAIM"
-    local head = 'pawl1 ' .. token_text .. ' - ' .. now + ttl .. ' ' .. now_text .. ' - ' .. claim
+    local head = 'pawl1 ' .. token_text .. ' - ' .. now + ttl .. additions .. ' ' .. now_text
+      .. ' - ' .. claim
     call('SET', HEAD, head, 'PX', FLOORS and ttl + KEEP_UNUSED .. '' or keep_tokens)
     return 'granted ' .. token_text .. ' ' .. last_token
   end

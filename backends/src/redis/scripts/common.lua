@@ -47,13 +47,14 @@ local function split_block(text)
 end
 
 -- Parses a CLAIM into a new entry. The caller sets `kind`, `expiry` and `since` before storing it.
-local function parse_claim(claim)
+local function parse_claim(text)
+  local additions, claim = split_claim(text)
   local state, mode, ttl, id, channel, owner = match(claim, '^' .. CLAIM_PATTERN)
   if not state then raise_format_error() end
 
   return {
     state = state, mode = mode, ttl = ttl, id = id, channel = channel, owner = owner,
-    extra = NO_EXTRA, additions = '',
+    extra = NO_EXTRA, additions = additions,
   }
 end
 
@@ -272,10 +273,10 @@ local function format_blocked_waiter(hold)
   return waiter and ' ' .. waiter.mode .. ' ' .. math.max(now - waiter.since, 0) or ''
 end
 
--- Returns "MODE TOKEN HELD_FOR EXPIRES_IN STATE ID OWNER".
+-- Returns "MODE TOKEN HELD_FOR EXPIRES_IN STATE ID OWNER". The hold's ADDITIONS follow ID directly.
 local function format_holder(hold)
   return table.concat({
     hold.mode, token_of(hold), math.max(now - hold.since, 0), hold.expiry - now, hold.state,
-    hold.id, hold.owner,
+    hold.id .. hold.additions, hold.owner,
   }, ' ')
 end

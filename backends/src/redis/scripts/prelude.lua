@@ -21,7 +21,8 @@
 --          hold, "SEQUENCE,DELAY,b" for a queue entry that can receive a handover, and "-"
 --          otherwise. Without ",b", the entry's sidecar needs a whole millisecond.
 -- CLAIM    "STATE MODE TTL ID CHANNEL OWNER", as sent by the sidecar. MODE is "x" (exclusive) or
---          "s" (shared).
+--          "s" (shared). For a new entry, the sidecar may send "ADDITIONS CLAIM". It adds ";host="
+--          and the percent-encoded name of its pod or host.
 -- GRANT    Not stored: the token by which a call names the grant of its hold, or 0 for any grant.
 -- STATE    0 for a hold that is in use, and 1 if its sidecar may keep it without a lease. A hold
 --          that only keeps the key closed has 2 during a lock delay, 3 until its former owner's
@@ -33,7 +34,7 @@
 --
 -- A later version may append ADDITIONS, ";NAME=VALUE" without whitespace, to the first field of a
 -- HEAD, an ENTRY or a mark. They stay until the mark is forgotten or the entry's own sidecar
--- replaces it. The fast paths do not match such a head.
+-- replaces it. The fast paths do not match a head whose first field has any.
 -- The head's format number also covers ENTRIES. FLOORS has none, because reading it would cost each
 -- acquire a command. Another format of it must have another Redis type.
 --
@@ -60,4 +61,10 @@ local KEEP_UNUSED = '900000'
 -- Returns the member of FLOORS that covers a head.
 local function floor_member(head)
   return string.sub(redis.sha1hex(head), 1, 2)
+end
+
+-- Returns the ADDITIONS and the CLAIM that a sidecar has sent for a new entry.
+local function split_claim(text)
+  local additions, claim = match(text, '^(;%S+) (.*)')
+  return additions or '', claim or text
 end

@@ -8,7 +8,7 @@ do
   if stored_head and not next_claim then
     -- "pawl1 TOKEN MORE EXPIRY SINCE EXTRA STATE MODE TTL ID"
     local free_head, token, since, id =
-      match(stored_head, '^(pawl1 (%d+) %-) %d+ (%d+) %- . x %d+ (%x+)')
+      match(stored_head, '^(pawl1 (%d+) %-) %d+%S* (%d+) %- . x %d+ (%x+)')
 
     if id == hold_id and (grant_token == token or grant_token == ANY_GRANT) then
       if not FLOORS then

@@ -2,9 +2,12 @@
 
 use std::borrow::Cow;
 
-use percent_encoding::{AsciiSet, CONTROLS, percent_decode_str, utf8_percent_encode};
+use percent_encoding::{
+    AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode,
+};
 
 const ESCAPED: &AsciiSet = &CONTROLS.add(b'%');
+const ESCAPED_IN_WORD: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_');
 
 /// The reason why a string cannot be percent-decoded.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
@@ -21,6 +24,12 @@ pub enum PercentDecodeError {
 /// Different inputs always give different outputs.
 pub fn encode(text: &str) -> Cow<'_, str> {
     utf8_percent_encode(text, ESCAPED).into()
+}
+
+/// Like [`encode`], but the result has only the bytes `[A-Za-z0-9._%-]`. It needs no quoting in a
+/// list of fields or in a SQL string.
+pub fn encode_word(text: &str) -> Cow<'_, str> {
+    utf8_percent_encode(text, ESCAPED_IN_WORD).into()
 }
 
 /// Decodes one level of percent-encoding, so `%2525` becomes `%25`.

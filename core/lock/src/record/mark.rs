@@ -149,9 +149,12 @@ mod tests {
     /// Quotes are escaped, so they take twice their length.
     #[test]
     fn a_full_mark_fits_beside_the_most_claims() {
-        for (claims, filler) in [(MAX_CLAIMS, "a"), (CLAIMS_THAT_ALWAYS_FIT, "\"")] {
-            let record = largest_record(claims, filler);
+        let mut with_hosts = largest_record(CLAIMS_THAT_ALWAYS_FIT, "\"");
+        for claim in &mut with_hosts.claims {
+            claim.host = Some(claim.owner.to_string());
+        }
 
+        for record in [largest_record(MAX_CLAIMS, "a"), with_hosts] {
             assert!(record.has_mark(0));
             assert_eq!(record.check_capacity(), Ok(()));
             assert_eq!(LockRecord::parse(&record.encode()).unwrap(), record);

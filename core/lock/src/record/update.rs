@@ -10,7 +10,7 @@ use super::{
     heartbeat::HeartbeatTable,
 };
 use crate::{
-    BackendToken, FencingToken, HoldId, Instant,
+    BackendToken, FencingToken, HoldId, Instant, Owner,
     backend::{
         AcquireRequest, AcquireResponse, BusyInfo, BusyReason, HoldGrant, Holder, KeyInspection,
         RemoteWaiter, RenewRequest, RenewResponse,
@@ -159,6 +159,13 @@ impl<'a> RecordUpdate<'a> {
         self.mark_written(index);
 
         self.grant_response(index, previous_token)
+    }
+
+    /// Stores the name of this process's pod or host in a hold that this update has granted.
+    pub fn record_host(&mut self, id: HoldId, host: &Owner) {
+        if let Some(claim) = self.record.claims.iter_mut().find(|claim| claim.id == id) {
+            claim.host = Some(host.to_string());
+        }
     }
 
     /// Builds the response for the hold at `index`, and marks the update as a grant.
@@ -457,6 +464,7 @@ impl<'a> RecordUpdate<'a> {
         Holder {
             id: Some(claim.id),
             owner: claim.owner.clone(),
+            host: claim.host.as_deref().and_then(|host| host.parse().ok()),
             mode: claim.mode,
             token: claim.backend_token(),
             held_for: Some(self.age(claim.since_ms)),

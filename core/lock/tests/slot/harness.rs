@@ -232,6 +232,7 @@ pub(crate) fn held_response(may_be_idle: bool) -> CallResponse {
         holder: Some(Holder {
             id: None,
             owner: Owner::try_new("another").unwrap(),
+            host: None,
             mode: LockMode::Exclusive,
             token: None,
             held_for: None,

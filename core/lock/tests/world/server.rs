@@ -246,6 +246,7 @@ impl ReferenceLock {
             holder: conflicting.next().map(|other| Holder {
                 id: None,
                 owner: Owner::try_new("another").expect("the owner name is valid"),
+                host: None,
                 mode: other.mode,
                 token: None,
                 held_for: None,

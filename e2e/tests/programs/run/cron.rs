@@ -223,7 +223,7 @@ fn a_try_lock_on_a_new_sidecar_respects_a_live_holder_and_takes_over_from_a_dead
         fixture.key_state()["heldForMs"].as_u64() > Some(2_300)
     });
     let output = run_in_new_pod(&spec, "-n k", EXIT_BUSY);
-    assert!(output.ends_with("the key k is held by ann\n"), "{output}");
+    assert!(output.contains("the key k is held by ann on "), "{output}");
 
     // Acquire a second key just before the sidecar is killed, to cover a fresh hold too.
     let _recent_holder = fixture.run("new", &format!("echo > started; {WORK_SCRIPT}"));

@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 use pawl_kit::secrets::Secret;
 use pawl_lock::{
-    Backend, BackendError, Key, Occurrence, Ttl,
+    Backend, BackendError, Key, Occurrence, Owner, Ttl,
     backend::{
         AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendProfile,
         ErrorCategory, EventHandler, Finding, KeyInspection, ReleaseRequest, ReleaseResponse,
@@ -113,6 +113,10 @@ impl Backend for ExplainingBackend {
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {
         let result = self.backend.check().await;
         result.map_err(|error| self.hints.add_to(error))
+    }
+
+    fn set_host(&self, host: &Owner) {
+        self.backend.set_host(host);
     }
 
     fn set_ttls(&self, ttl: Ttl, max_ttl: Ttl) {
