@@ -396,6 +396,39 @@ paths:
         "4XX": { $ref: "#/components/responses/Refused" }
         "5XX": { $ref: "#/components/responses/Refused" }
 
+  /v1/keys/{policy}:
+    parameters:
+      - $ref: "#/components/parameters/policy"
+    get:
+      operationId: listKeys
+      tags: [locks]
+      summary: List the held keys of all sidecars, in pages
+      description: |
+        Reads the backend, and changes nothing. Only keys that the policy allows are listed. A key that is held throughout
+        is on at least one page, and may be on several. After 400 for a cursor, start again without one.
+      parameters:
+        - name: prefix
+          in: query
+          description: The text that the keys start with, at most 253 bytes. It is not a pattern.
+          schema: { type: string, maxLength: 253 }
+        - name: cursor
+          in: query
+          description: The `nextCursor` of the previous page. It is valid only at that sidecar, and with the same prefix.
+          schema: { type: string }
+      responses:
+        "200":
+          description: One page.
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/HeldKeys" }
+        "400": { $ref: "#/components/responses/BadRequest" }
+        "401": { $ref: "#/components/responses/Unauthorized" }
+        "404": { $ref: "#/components/responses/NoPolicy" }
+        "429": { $ref: "#/components/responses/TooMany" }
+        "503": { $ref: "#/components/responses/Unavailable" }
+        "4XX": { $ref: "#/components/responses/Refused" }
+        "5XX": { $ref: "#/components/responses/Refused" }
+
   /v1/breaks/{policy}/{key}:
     parameters:
       - $ref: "#/components/parameters/policy"
@@ -830,9 +863,41 @@ components:
           description: One in exclusive mode, or several in shared mode. The first stands at the top too.
           type: array
           items: { $ref: "#/components/schemas/Holder" }
+        omittedHolders:
+          description: How many shared leases of this sidecar are missing from `holders`, which has at most 1,000. Absent if none.
+          type: integer
+          minimum: 1
         lastSuccess: { $ref: "#/components/schemas/Success" }
         lastSuccessError:
           description: Why the key's mark could not be read. It is then unknown whether the key has one.
+          type: string
+    HeldKeys:
+      type: object
+      additionalProperties: true
+      required: [policy, keys]
+      properties:
+        policy: { $ref: "#/components/schemas/PolicyName" }
+        keys:
+          description: Sorted within the page. It may be empty although another page follows.
+          type: array
+          items:
+            type: object
+            additionalProperties: true
+            required: [key]
+            properties:
+              key: { $ref: "#/components/schemas/Key" }
+              reason: { $ref: "#/components/schemas/KeyState/properties/reason" }
+              confirmed: { $ref: "#/components/schemas/KeyState/properties/confirmed" }
+              waitingSidecars: { description: Sidecars in the backend's queue., type: integer, minimum: 0 }
+              holders:
+                description: One for each sidecar that holds the key, as the backend has it.
+                type: array
+                items: { $ref: "#/components/schemas/Holder" }
+              error:
+                description: Why the key's stored value cannot be read. The other fields are then absent.
+                type: string
+        nextCursor:
+          description: The `cursor` of the next page. Absent on the last one.
           type: string
     Overview:
       type: object

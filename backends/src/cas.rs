@@ -27,10 +27,10 @@ use futures::future::try_join_all;
 use parking_lot::Mutex;
 use pawl_kit::clock::Clock;
 use pawl_lock::{
-    Backend, BackendError, HoldId, Instant, Key, Occurrence, Owner, Ttl,
+    Backend, BackendError, HoldId, Instant, Key, KeyPrefix, Occurrence, Owner, Ttl,
     backend::{
         AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendProfile,
-        CallOutcome, ErrorCategory, EventHandler, Finding, KeyInspection, ReleaseRequest,
+        CallOutcome, ErrorCategory, EventHandler, Finding, KeyInspection, KeyPage, ReleaseRequest,
         ReleaseResponse, RenewRequest, RenewResponse, SafetyClass, status_reasons,
     },
     mark::{Mark, MarkRequest, MarkResponse},
@@ -50,6 +50,7 @@ use server_clock::ServerClock;
 use store::{ConditionalWrite, RecordName, Store, StoredRecord, WriteResult};
 
 pub(super) mod floor;
+mod list;
 mod local;
 mod marks;
 mod renew;
@@ -339,6 +340,14 @@ impl<S: Store> CasBackend<S> {
         }
     }
 
+    /// Returns whether the server is in its recovery pause.
+    async fn is_recovering(&self) -> Result<bool, BackendError> {
+        match self.store.check_recovery_pause().await {
+            Err(error) if error.recovers_at().is_some() => Ok(true),
+            result => result.map(|()| false),
+        }
+    }
+
     /// Removes an attempt's claim from the record.
     async fn remove_claim(&self, key: &Key, hold: HoldId) -> Result<(), BackendError> {
         let removal = self.update_record(key, |update| {
@@ -471,11 +480,16 @@ impl<S: Store> Backend for CasBackend<S> {
         let (mut inspection, _revision) = self
             .update_record(key, |update| Ok(update.inspect()))
             .await?;
-        match self.store.check_recovery_pause().await {
-            Err(error) if error.recovers_at().is_some() => inspection.is_recovering = true,
-            result => result?,
-        }
+        inspection.is_recovering = self.is_recovering().await?;
         Ok(inspection)
+    }
+
+    async fn list_keys(
+        &self,
+        prefix: &KeyPrefix,
+        cursor: Option<&str>,
+    ) -> Result<KeyPage, BackendError> {
+        self.list_records(prefix, cursor).await
     }
 
     async fn read_mark(

@@ -49,10 +49,10 @@ use std::{pin::Pin, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use pawl_lock::{
-    Backend, BackendError, HoldId, Key, Occurrence, Owner, Ttl,
+    Backend, BackendError, HoldId, Key, KeyPrefix, Occurrence, Owner, Ttl,
     backend::{
         AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendEvent,
-        BackendProfile, CallOutcome, ErrorCategory, EventHandler, Finding, KeyInspection,
+        BackendProfile, CallOutcome, ErrorCategory, EventHandler, Finding, KeyInspection, KeyPage,
         ReleaseRequest, ReleaseResponse, RenewRequest, RenewResponse,
     },
     lease::LockMode,
@@ -88,6 +88,7 @@ mod recovery;
 mod renewals;
 mod repeated;
 pub mod reply;
+mod scan;
 pub mod scripts;
 mod visits;
 
@@ -514,6 +515,17 @@ impl Backend for RedisBackend {
             }
             Ok(inspection)
         });
+        Ok(call.await?.response)
+    }
+
+    async fn list_keys(
+        &self,
+        prefix: &KeyPrefix,
+        cursor: Option<&str>,
+    ) -> Result<KeyPage, BackendError> {
+        let call = self
+            .manager
+            .call(|connection| async move { self.scripts.scan(&connection, prefix, cursor).await });
         Ok(call.await?.response)
     }
 

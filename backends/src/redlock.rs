@@ -36,11 +36,11 @@ use async_trait::async_trait;
 use futures::future::{join, join_all};
 use pawl_kit::clock::Clock;
 use pawl_lock::{
-    Backend, BackendError, Key, Occurrence, Owner, Ttl,
+    Backend, BackendError, Key, KeyPrefix, Occurrence, Owner, Ttl,
     backend::{
         AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendEvent,
-        BackendProfile, EventHandler, Finding, KeyInspection, ReleaseRequest, ReleaseResponse,
-        RenewRequest, RenewResponse,
+        BackendProfile, EventHandler, Finding, KeyInspection, KeyPage, ReleaseRequest,
+        ReleaseResponse, RenewRequest, RenewResponse,
     },
     mark::{Mark, MarkRequest, MarkResponse},
     quorum::Quorum,
@@ -62,6 +62,7 @@ use nodes::NodeSet;
 mod attempt;
 mod config;
 mod holds;
+mod list;
 mod longest_ttl;
 mod marks;
 mod node;
@@ -183,6 +184,15 @@ impl Backend for RedlockBackend {
     async fn inspect(&self, key: &Key) -> Result<KeyInspection, BackendError> {
         self.nodes.ensure_connected().await;
         queries::inspect(&self.nodes, key).await
+    }
+
+    async fn list_keys(
+        &self,
+        prefix: &KeyPrefix,
+        cursor: Option<&str>,
+    ) -> Result<KeyPage, BackendError> {
+        self.nodes.ensure_connected().await;
+        list::next_page(&self.nodes, prefix, cursor).await
     }
 
     async fn read_mark(

@@ -35,6 +35,7 @@ mod duration;
 mod error;
 mod forget;
 mod kubectl;
+mod list_all;
 mod poll;
 mod run;
 mod show;
@@ -94,7 +95,10 @@ fn execute(subcommand: CliCommand) -> Result<u8, CliError> {
             Some(count) => show::who_has_permits(&options, &key, count)?,
             None => show::who(&options, &key)?,
         },
-        CliCommand::List { key, options } => show::list(&options, key.as_ref())?,
+        CliCommand::List { key, all, options } => match all {
+            Some(prefix) => list_all::list_all(&options, &prefix)?,
+            None => show::list(&options, key.as_ref())?,
+        },
         CliCommand::Break(options) => break_lease::break_lease(&options)?,
         CliCommand::Forget(options) => forget::forget(&options)?,
         CliCommand::Guard { database } => print_stdout(database.sql().trim_end())?,

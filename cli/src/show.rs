@@ -4,6 +4,7 @@ use std::{fmt::Display, iter, time::Duration};
 
 use pawl_lock::{
     Key,
+    invisible::is_invisible,
     permit::{PermitCount, SemaphoreKeys},
 };
 use serde_json::{Value, json};
@@ -17,6 +18,8 @@ use crate::{
 
 /// How many permits are inspected at a time.
 const MAX_CONCURRENT_LOOKUPS: usize = 16;
+/// How many leases or waiters a sidecar lists at most.
+const MAX_LISTED: u64 = 1_000;
 
 /// The options that `who` and `list` share.
 #[derive(Debug, clap::Args)]
@@ -25,7 +28,7 @@ pub(crate) struct ShowOptions {
     #[arg(short, long, default_value = "text", value_name = "FORMAT")]
     output: OutputFormat,
     #[command(flatten)]
-    sidecar: sidecar::SidecarOptions,
+    pub(crate) sidecar: sidecar::SidecarOptions,
 }
 
 #[derive(Clone, Copy, Debug, clap::ValueEnum)]
@@ -212,6 +215,7 @@ fn format_overview(overview: &Value) -> String {
         [key, owner, mode, state, token, age, sign_of_life]
     });
     parts.extend(format_table(header, leases));
+    parts.extend(describe_omitted(overview, "leases", "leaseCount", "leases"));
 
     let header = ["AWAITED KEY", "OWNER", "MODE", "WAITED"];
     let waiters = array_items(&overview["waiting"]).map(|waiter| {
@@ -220,12 +224,27 @@ fn format_overview(overview: &Value) -> String {
         [key, owner, mode, waited]
     });
     parts.extend(format_table(header, waiters));
+    parts.extend(describe_omitted(overview, "waiting", "waiters", "waiters"));
 
     parts.join("\n")
 }
 
+/// Says that the field `list` is cut short, if the field `count` is larger than that.
+fn describe_omitted(overview: &Value, list: &str, count: &str, noun: &str) -> Option<String> {
+    let shown = array_items(&overview[list]).count() as u64;
+    let total = overview[count].as_u64()?;
+
+    // Below the limit, the two differ only by entries that are just starting or ending.
+    (shown >= MAX_LISTED && total > shown).then(|| {
+        format!(
+            "these are only the oldest {shown} of {total} {noun}; name a key, or list all held \
+             keys with --all"
+        )
+    })
+}
+
 impl ShowOptions {
-    fn print(&self, response: &Value, text: impl Display) -> Result<(), CliError> {
+    pub(crate) fn print(&self, response: &Value, text: impl Display) -> Result<(), CliError> {
         match self.output {
             OutputFormat::Text => print_stdout(text),
             OutputFormat::Json => print_stdout(response),
@@ -243,7 +262,8 @@ pub(crate) fn describe_key(state: &Value) -> String {
         format!("{owner} ({mode}){}", since.unwrap_or_default())
     };
 
-    let holders: Vec<String> = array_items(&state["holders"]).map(describe).collect();
+    let mut holders: Vec<String> = array_items(&state["holders"]).map(describe).collect();
+    holders.extend(state.get("omittedHolders").map(|it| format!("{it} more")));
     let holders = holders.join(" and ");
     let key = plain_text(&state["key"]);
 
@@ -317,7 +337,21 @@ pub(crate) fn array_items(list: &Value) -> impl Iterator<Item = &Value> {
 
 /// Formats a JSON value, without quotes if it is a string.
 pub(crate) fn plain_text(value: &Value) -> String {
-    value.as_str().map_or_else(|| value.to_string(), Into::into)
+    value.as_str().map_or_else(|| value.to_string(), printable)
+}
+
+/// Escapes the invisible characters but the space, because somebody else's key or name could
+/// otherwise start a line or reverse its direction. The joiners are part of many scripts.
+fn printable(text: &str) -> String {
+    let mut printed = String::with_capacity(text.len());
+    for character in text.chars() {
+        if is_invisible(character) && !matches!(character, ' ' | '\u{200c}' | '\u{200d}') {
+            printed.extend(character.escape_unicode());
+        } else {
+            printed.push(character);
+        }
+    }
+    printed
 }
 
 /// Formats rows as left-aligned columns. Returns `None` if there are no rows.
@@ -325,6 +359,7 @@ pub(crate) fn format_table<const N: usize>(
     header: [&str; N],
     rows: impl Iterator<Item = [String; N]>,
 ) -> Option<String> {
+    let rows = rows.map(|row| row.map(|cell| printable(&cell)));
     let rows: Vec<_> = iter::once(header.map(String::from)).chain(rows).collect();
     if rows.len() == 1 {
         return None;

@@ -252,7 +252,7 @@ impl<'a> SidecarClient<'a> {
         if options.backend.is_some() || !options.policy_fields.is_empty() {
             return Err(CliError::Usage(
                 "--backend and --set start a new sidecar, which has no leases; select a running \
-                 one with --sidecar, or look the key up with `pawl who`"
+                 one with --sidecar, or ask the backend with `pawl who` or `pawl list --all`"
                     .into(),
             ));
         }

@@ -36,5 +36,6 @@ pub use requests::{
 mod busy_key;
 mod events;
 mod handle;
+mod lists;
 mod marks;
 mod requests;

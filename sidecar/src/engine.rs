@@ -51,6 +51,7 @@ pub use operations::{
     apply_policy::{ApplyResult, SWITCH_TIMEOUT},
     break_lease::BrokenLease,
     handle::{AttachGuard, WaiterHandle},
+    list_keys::{HeldKey, HeldKeys},
     owner_liveness::ConnectionGuard,
     renew::RenewOptions,
 };

@@ -14,7 +14,7 @@ use parking_lot::{Mutex, MutexGuard};
 use pawl_kit::clock::Clock;
 use pawl_lock::{
     HoldId, Instant, Key,
-    backend::{AcquireRequest, BackendEvent, RemoteWaiter, RenewRequest},
+    backend::{AcquireRequest, BackendEvent, KeyInspection, RemoteWaiter, RenewRequest},
     lease::LockMode,
     record::{
         CapacityError, Claim, HeartbeatQuery, LockRecord, RecordCodec as _, RecordObservations,
@@ -305,6 +305,19 @@ impl LocalState {
             .view(key, record.clone(), context)
             .oldest_blocked_waiter(mode)
             .map(|(_, remote_waiter)| remote_waiter)
+    }
+
+    /// Inspects a record without remembering it. Also returns the heartbeats that are due for a
+    /// read.
+    pub(super) fn inspect(
+        &self,
+        key: &Key,
+        record: LockRecord,
+        context: DecisionContext,
+    ) -> (KeyInspection, Vec<HeartbeatQuery>) {
+        let state = self.state();
+        let mut view = state.view(key, record, context);
+        (view.inspect(), view.take_queries())
     }
 
     /// Runs `f` on the heartbeat table while the cache is locked.

@@ -50,7 +50,7 @@ pub(super) const PROBE_KEY: &str = "";
 /// Builds and sends the script invocations for one scope.
 pub(crate) struct ScriptClient {
     /// The part of every Redis key name that precedes the lock's key.
-    prefix: String,
+    pub(super) prefix: String,
     /// The suffix of this sidecar's channel: its id in hexadecimal.
     channel: String,
     /// What precedes the claim of a new entry: the addition that names this sidecar's host.

@@ -32,10 +32,10 @@ use futures::{
 };
 use parking_lot::Mutex;
 use pawl_lock::{
-    Backend, BackendError, Key, Occurrence, Owner, Ttl,
+    Backend, BackendError, Key, KeyPrefix, Occurrence, Owner, Ttl,
     backend::{
         AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendProfile,
-        CallOutcome, ErrorCategory, EventHandler, Finding, KeyInspection, ReleaseRequest,
+        CallOutcome, ErrorCategory, EventHandler, Finding, KeyInspection, KeyPage, ReleaseRequest,
         ReleaseResponse, RenewRequest, RenewResponse,
     },
     mark::{Mark, MarkRequest, MarkResponse},
@@ -60,6 +60,7 @@ use map::{HashSlotMap, parse_slot_ranges};
 pub(super) use member::ClusterMember;
 
 mod errors;
+mod list;
 mod map;
 mod member;
 
@@ -421,6 +422,14 @@ impl Backend for RedisClusterBackend {
     async fn inspect(&self, key: &Key) -> Result<KeyInspection, BackendError> {
         self.call_owner(key, move |node| async move { node.inspect(key).await })
             .await
+    }
+
+    async fn list_keys(
+        &self,
+        prefix: &KeyPrefix,
+        cursor: Option<&str>,
+    ) -> Result<KeyPage, BackendError> {
+        self.list_primaries(prefix, cursor).await
     }
 
     async fn read_mark(

@@ -156,6 +156,14 @@ pub static INSPECT: LazyLock<Script> = script!(
     include_str!("scripts/inspect.lua")
 );
 
+/// Takes one step of a scan for keys that may be held. It has no lock, and so no prelude.
+pub static SCAN: LazyLock<Script> = script!(
+    "#!lua flags=no-writes,allow-cross-slot-keys\n",
+    "local call = redis.call\n",
+    include_str!("scripts/clock.lua"),
+    include_str!("scripts/scan.lua")
+);
+
 /// Starts, extends or ends the recovery pause.
 pub static CHECK_RECOVERY: LazyLock<Script> = script!(
     "#!lua flags=allow-oom\n",

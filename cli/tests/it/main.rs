@@ -13,6 +13,7 @@ mod descendants;
 mod forget;
 mod input;
 mod limits;
+mod lists;
 mod loss;
 mod once;
 mod permits;

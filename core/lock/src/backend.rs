@@ -32,17 +32,19 @@ use async_trait::async_trait;
 
 pub use crate::profile::{BackendProfile, SafetyClass};
 pub use error::{BackendError, CallOutcome, ErrorCategory, RetryAdvice};
+pub use list::{KeyPage, ListedKey};
 pub use reason::{BusyReason, Vacancy};
 
 use crate::{
     lease::{LockMode, QueueOrder},
     mark::{Mark, MarkRequest, MarkResponse},
-    name::{HoldId, Key, Occurrence, Owner},
+    name::{HoldId, Key, KeyPrefix, Occurrence, Owner},
     time::{Instant, Ttl},
     token::BackendToken,
 };
 
 mod error;
+mod list;
 mod reason;
 pub mod status_reasons;
 
@@ -99,6 +101,18 @@ pub trait Backend: Send + Sync + 'static {
     /// Returns the holders of a key, the number of its waiters, and whatever else would keep it
     /// from being granted.
     async fn inspect(&self, key: &Key) -> Result<KeyInspection, BackendError>;
+
+    /// Returns a page of the keys that start with `prefix` and may be held: the first one, or the
+    /// one at a [`KeyPage::next_cursor`] for the same prefix. The work of one call is bounded, and it
+    /// writes nothing.
+    ///
+    /// A key that is held from the first call to the last is on at least one page. If that is no
+    /// longer certain, the call fails with [`BackendError::stale_cursor`].
+    async fn list_keys(
+        &self,
+        prefix: &KeyPrefix,
+        cursor: Option<&str>,
+    ) -> Result<KeyPage, BackendError>;
 
     /// Returns the key's [mark](crate::mark), which says whether `occurrence` is done. Returns
     /// `None` if the key has no mark, or if all of its occurrences have expired. The result

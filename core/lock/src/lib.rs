@@ -37,6 +37,6 @@ pub mod url;
 
 pub use backend::{Backend, BackendError};
 pub use lease::{LeaseRef, LeaseState, LossReason};
-pub use name::{HoldId, Key, Namespace, Occurrence, Owner, PolicyName};
+pub use name::{HoldId, Key, KeyPrefix, Namespace, Occurrence, Owner, PolicyName};
 pub use time::{Deadline, Instant, Ttl};
 pub use token::{BackendToken, FencingToken};

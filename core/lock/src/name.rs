@@ -5,8 +5,10 @@ use std::{fmt, str::FromStr, sync::Arc};
 use siphasher::sip::SipHasher24;
 
 use crate::invisible::StrayCharacter;
+pub use prefix::KeyPrefix;
 
 pub mod percent;
+mod prefix;
 
 /// The name of a lock within a policy.
 ///

@@ -9,6 +9,7 @@ pub mod hosts;
 pub mod inspection;
 pub mod jobs;
 pub mod late_calls;
+pub mod lists;
 pub mod queue;
 pub mod reasons;
 pub mod release;

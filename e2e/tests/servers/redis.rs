@@ -12,6 +12,7 @@ mod floors;
 mod formats;
 mod hints;
 mod independent_servers;
+mod lists;
 pub(crate) mod maintenance;
 mod marks;
 mod memory;

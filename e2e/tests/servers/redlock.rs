@@ -30,6 +30,7 @@ mod clocks;
 mod conformance;
 mod contenders;
 mod fixture;
+mod lists;
 mod maintenance;
 mod marks;
 mod nemesis;

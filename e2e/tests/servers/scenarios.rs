@@ -8,6 +8,7 @@ pub(crate) mod forced_exits;
 pub(crate) mod forged_hints;
 pub(crate) mod fresh_grants;
 pub(crate) mod independent_servers;
+pub(crate) mod lists;
 pub(crate) mod maintenance;
 pub(crate) mod nemesis;
 pub(crate) mod permits;

@@ -6,6 +6,7 @@ mod config;
 mod conformance;
 mod fixture;
 mod leases;
+mod lists;
 mod members;
 mod nemesis;
 mod race;

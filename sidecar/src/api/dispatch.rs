@@ -9,7 +9,7 @@ use super::{
     error::ApiError,
     fields::ListQuery,
     idempotency::IdempotencyKey,
-    lease, lock, query,
+    keys, lease, lock, query,
     request::Request,
     response::Response,
     route::{self, ApiVerb, Route},
@@ -105,6 +105,7 @@ fn call_handler(
                 key,
             ))
         }
+        ApiVerb::ListKeys => keys::list(api, policy()?, query::parse(request.query)?),
         ApiVerb::Break => lock::break_lease(api, &*policy()?, &key()?, request.json()?),
         ApiVerb::GetLease => lease::get(api, &lease()?).map(NextStep::Respond),
         ApiVerb::Renew => lease::renew(api, lease()?, request.json()?, idempotency_key()?),

@@ -5,7 +5,7 @@
 use std::{fmt::Display, time::Duration};
 
 use pawl_lock::{
-    FencingToken, Key, Occurrence, Owner,
+    FencingToken, Key, KeyPrefix, Occurrence, Owner,
     duration::{self, DurationSyntax},
     lease::{LockMode, RenewMode},
     name::InvalidNameError,
@@ -107,6 +107,16 @@ pub struct ListQuery {
     pub(super) key: Option<Key>,
 }
 
+/// The query of a list of the held keys of all sidecars.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct KeysQuery {
+    #[serde(deserialize_with = "prefix")]
+    pub(super) prefix: Option<KeyPrefix>,
+    /// The `nextCursor` of the previous page.
+    pub(super) cursor: Option<String>,
+}
+
 /// Deserializes an optional value, and validates it with `convert`.
 fn parse_with<'de, D: Deserializer<'de>, Raw: Deserialize<'de>, T, E: Display>(
     input: D,
@@ -137,6 +147,10 @@ fn owner<'de, D: Deserializer<'de>>(input: D) -> Result<Option<Owner>, D::Error>
 
 fn key<'de, D: Deserializer<'de>>(input: D) -> Result<Option<Key>, D::Error> {
     parse_with(input, |key: String| Key::try_new(&key))
+}
+
+fn prefix<'de, D: Deserializer<'de>>(input: D) -> Result<Option<KeyPrefix>, D::Error> {
+    parse_with(input, |prefix: String| prefix.parse())
 }
 
 fn keys<'de, D: Deserializer<'de>>(input: D) -> Result<Option<Vec<Key>>, D::Error> {

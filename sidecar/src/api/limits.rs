@@ -89,9 +89,11 @@ impl ApiLimits {
     pub(super) fn admit(&self, verb: ApiVerb) -> Result<(), ApiError> {
         let max = match verb {
             ApiVerb::Renew | ApiVerb::Release | ApiVerb::GetLease | ApiVerb::Break => return Ok(()),
-            ApiVerb::Inspect | ApiVerb::Overview | ApiVerb::OverviewOfAll | ApiVerb::Version => {
-                self.max_connections - self.reserve
-            }
+            ApiVerb::Inspect
+            | ApiVerb::ListKeys
+            | ApiVerb::Overview
+            | ApiVerb::OverviewOfAll
+            | ApiVerb::Version => self.max_connections - self.reserve,
             ApiVerb::Acquire
             | ApiVerb::AcquireMultiple
             | ApiVerb::Once

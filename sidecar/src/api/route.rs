@@ -25,6 +25,8 @@ pub enum ApiVerb {
     Overview,
     /// List the leases, holds and waiters of all policies.
     OverviewOfAll,
+    /// List the keys of a policy that any sidecar holds.
+    ListKeys,
     /// End the lease that holds a key with a given token.
     Break,
     /// Get the state of a lease.
@@ -87,7 +89,7 @@ impl ApiVerb {
     pub(super) const fn has_query(self) -> bool {
         matches!(
             self,
-            Self::Release | Self::Forget | Self::Overview | Self::OverviewOfAll
+            Self::Release | Self::Forget | Self::ListKeys | Self::Overview | Self::OverviewOfAll
         )
     }
 }
@@ -96,7 +98,7 @@ impl<'a> Route<'a> {
     /// Matches a path against the API's patterns. Returns `None` if the path is unknown.
     pub fn parse(method: &str, path: &'a str) -> Option<Self> {
         use ApiVerb::{
-            Acquire, AcquireMultiple, Break, Forget, GetLease, Inspect, Once, Overview,
+            Acquire, AcquireMultiple, Break, Forget, GetLease, Inspect, ListKeys, Once, Overview,
             OverviewOfAll, Release, Renew, Version, WatchLease,
         };
 
@@ -121,6 +123,7 @@ impl<'a> Route<'a> {
                 "/v1/locks/{policy}/{key}",
                 &[("GET", Inspect), ("POST", Acquire)],
             ),
+            ("keys", None) => ("/v1/keys/{policy}", &[("GET", ListKeys)]),
             ("once", Some(_)) => (
                 "/v1/once/{policy}/{key}",
                 &[("POST", Once), ("DELETE", Forget)],

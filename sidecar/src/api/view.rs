@@ -12,7 +12,8 @@ use serde_json::{Value, json};
 
 use super::error::loss_detail;
 use crate::engine::{
-    BrokenLease, EngineError, HolderInfo, KeyGrant, KeyInfo, LeaseInfo, PolicyView, SignOfLife,
+    BrokenLease, EngineError, HeldKey, HolderInfo, KeyGrant, KeyInfo, LeaseInfo, PolicyView,
+    SignOfLife,
 };
 
 /// Renders a granted lease as of `now`, for a request that was received at `received_at`.
@@ -75,15 +76,7 @@ pub(super) fn render_key(
     last_success: &Result<Option<LastSuccess>, EngineError>,
     now: WallTime,
 ) -> Vec<u8> {
-    let put_holder = |json: &mut JsonWriter, holder: &HolderInfo| {
-        json.put("owner", holder.owner.as_str());
-        json.put_some("host", holder.host.as_ref().map(Owner::as_str));
-        json.put("mode", holder.mode.as_str());
-        json.put_some("fencingToken", holder.token.map(FencingToken::get));
-        json.put_some("since", holder.held_for.map(|time| now.minus(time)));
-        json.put_some("heldForMs", holder.held_for.map(millis));
-        json.put_some("expiresInMs", holder.expires_in.map(millis));
-    };
+    let put_holder = |json: &mut JsonWriter, holder: &HolderInfo| put_holder(json, holder, now);
 
     write_object(|json| {
         json.put("policy", policy.as_str());
@@ -99,11 +92,52 @@ pub(super) fn render_key(
         json.put("local", info.is_local);
         json.put("confirmed", info.is_certain);
         json.put_list("holders", &info.holders, put_holder);
+        let omitted = info.holder_count - info.holders.len();
+        json.put_some("omittedHolders", (omitted > 0).then_some(omitted));
         match last_success {
             Ok(run) => json.put_some("lastSuccess", run.as_ref().map(success_json)),
             Err(error) => json.put("lastSuccessError", error.to_string()),
         }
     })
+}
+
+/// Renders a page of the keys that any sidecar holds.
+pub(super) fn render_keys(
+    policy: &PolicyName,
+    keys: &[HeldKey],
+    next_cursor: Option<&str>,
+    now: WallTime,
+) -> Vec<u8> {
+    let put_held_key = |json: &mut JsonWriter, held: &HeldKey| {
+        json.put("key", held.key.as_str());
+        match &held.state {
+            Ok(info) => {
+                json.put_some("reason", info.reason.map(BusyReason::as_str));
+                json.put("confirmed", info.is_certain);
+                json.put("waitingSidecars", info.waiters);
+                json.put_list("holders", &info.holders, |json, holder| {
+                    put_holder(json, holder, now)
+                });
+            }
+            Err(error) => json.put("error", error.to_string()),
+        }
+    };
+
+    write_object(|json| {
+        json.put("policy", policy.as_str());
+        json.put_list("keys", keys, put_held_key);
+        json.put_some("nextCursor", next_cursor);
+    })
+}
+
+fn put_holder(json: &mut JsonWriter, holder: &HolderInfo, now: WallTime) {
+    json.put("owner", holder.owner.as_str());
+    json.put_some("host", holder.host.as_ref().map(Owner::as_str));
+    json.put("mode", holder.mode.as_str());
+    json.put_some("fencingToken", holder.token.map(FencingToken::get));
+    json.put_some("since", holder.held_for.map(|time| now.minus(time)));
+    json.put_some("heldForMs", holder.held_for.map(millis));
+    json.put_some("expiresInMs", holder.expires_in.map(millis));
 }
 
 /// Describes a successful run, for an inspection and for the error `already_done`.

@@ -13,6 +13,8 @@ use pawl_lock::{
 pub struct KeyInfo {
     /// The current holders. There can be more than one only in shared mode.
     pub holders: Vec<HolderInfo>,
+    /// The number of holders, including the local ones beyond [`super::MAX_LISTED`].
+    pub holder_count: usize,
     /// The number of waiters. If this sidecar holds the key, these are its local callers. Otherwise
     /// they are the sidecars in the backend's queue.
     pub waiters: u32,

@@ -10,6 +10,7 @@ pub(super) mod handle;
 mod history;
 pub(super) mod inspect;
 pub(super) mod leader;
+pub(super) mod list_keys;
 pub(super) mod mark;
 pub(super) mod multi_key;
 pub(super) mod once;

@@ -19,6 +19,7 @@ mod idempotency;
 mod invisible;
 mod key;
 mod leader;
+mod lists;
 mod metrics;
 mod on_call;
 mod once;

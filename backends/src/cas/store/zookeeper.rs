@@ -47,6 +47,8 @@ mod wire;
 
 /// The maximum number of records that background work reads or deletes at once.
 const BATCH_SIZE: usize = 100;
+/// The maximum number of records in one page of a list.
+const PAGE_SIZE: usize = 500;
 
 /// The configuration of a [`Zookeeper`] backend.
 #[derive(Clone)]
@@ -363,8 +365,10 @@ impl Store for ZookeeperStore {
 
     async fn list(&self, cursor: Option<String>) -> Result<RecordPage, BackendError> {
         let session = self.connections.connection().await?;
-        // Each shard is one page.
-        let shard: u32 = cursor.and_then(|cursor| cursor.parse().ok()).unwrap_or(0);
+        // A cursor is a shard. Within a large one, a slash and the last listed node follow.
+        let cursor = cursor.unwrap_or_default();
+        let (shard, after) = cursor.split_once('/').unwrap_or((&cursor, ""));
+        let shard: u32 = shard.parse().unwrap_or(0);
         let shard_path = format!("{}/{shard:x}", self.scope_path());
 
         let ops = vec![
@@ -375,7 +379,15 @@ impl Store for ZookeeperStore {
         let scope_node = self.update_scope_node(&session, replies.pop())?;
 
         let mut records = Vec::new();
-        if let Some(Ok(OpReply::Children(children))) = replies.pop() {
+        let mut next_cursor = (shard + 1 < SHARD_COUNT).then(|| (shard + 1).to_string());
+        if let Some(Ok(OpReply::Children(mut children))) = replies.pop() {
+            children.retain(|child| child.as_str() > after);
+            if children.len() > PAGE_SIZE {
+                children.sort_unstable();
+                children.truncate(PAGE_SIZE);
+                next_cursor = children.last().map(|last| format!("{shard}/{last}"));
+            }
+
             for batch in children.chunks(BATCH_SIZE) {
                 let reads = batch
                     .iter()
@@ -395,7 +407,6 @@ impl Store for ZookeeperStore {
             }
         }
 
-        let next_cursor = (shard + 1 < SHARD_COUNT).then(|| (shard + 1).to_string());
         Ok(RecordPage {
             records,
             next_cursor,

@@ -1,6 +1,9 @@
 //! The map from hash slots to the primaries that serve them.
 
-use std::collections::HashMap;
+use std::{
+    collections::HashMap,
+    hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
+};
 
 use redis::Value;
 
@@ -18,6 +21,12 @@ pub(super) struct HashSlotMap<T> {
     indexed_nodes: Vec<T>,
     /// The nodes by address.
     nodes: HashMap<String, T>,
+    /// A hash of the ranges and the reassignments that the map was built from.
+    fingerprint: u64,
+}
+
+fn hash(value: impl std::hash::Hash) -> u64 {
+    BuildHasherDefault::<DefaultHasher>::new().hash_one(value)
 }
 
 impl<T> Default for HashSlotMap<T> {
@@ -26,6 +35,7 @@ impl<T> Default for HashSlotMap<T> {
             owners: Vec::new(),
             indexed_nodes: Vec::new(),
             nodes: HashMap::new(),
+            fingerprint: 0,
         }
     }
 }
@@ -34,7 +44,12 @@ impl<T: Clone> HashSlotMap<T> {
     /// Builds a map from a `CLUSTER SLOTS` response. `nodes` should contain every address in
     /// `ranges`.
     pub(super) fn new(ranges: &SlotRanges, nodes: HashMap<String, T>) -> Self {
+        // Nodes may list the same ranges in different orders.
+        let mut sorted: Vec<_> = ranges.iter().collect();
+        sorted.sort();
+
         let mut map = Self {
+            fingerprint: hash(sorted),
             owners: vec![None; SLOT_COUNT.into()],
             indexed_nodes: Vec::new(),
             nodes,
@@ -60,6 +75,11 @@ impl<T: Clone> HashSlotMap<T> {
         &self.nodes
     }
 
+    /// Returns a number that changes when a slot gets another owner.
+    pub(super) const fn fingerprint(&self) -> u64 {
+        self.fingerprint
+    }
+
     /// Returns the node that serves a slot, if it is known.
     pub(super) fn owner(&self, slot: u16) -> Option<T> {
         let index = (*self.owners.get(usize::from(slot))?)?;
@@ -77,6 +97,7 @@ impl<T: Clone> HashSlotMap<T> {
         self.owners[usize::from(slot)] = index;
         self.indexed_nodes.push(node.clone());
         self.nodes.insert(address.to_owned(), node);
+        self.fingerprint = hash((self.fingerprint, slot, address));
     }
 }
 

@@ -28,6 +28,8 @@ pub struct ServerInfo {
     pub kind: ServerKind,
     /// Whether the server is still loading its data.
     pub is_loading: bool,
+    /// The random id of the server's process. Empty if it does not report one.
+    pub run_id: String,
 }
 
 impl ServerInfo {
@@ -51,6 +53,7 @@ impl ServerInfo {
                 "uptime_in_seconds" => {
                     server.uptime = Duration::from_secs(value.parse().unwrap_or(0));
                 }
+                "run_id" => value.clone_into(&mut server.run_id),
                 "loading" => server.is_loading = value != "0",
                 _ => {}
             }
@@ -93,6 +96,7 @@ mod tests {
             needs_replicas: false,
             uptime: Duration::from_secs(77),
             is_loading: false,
+            run_id: String::new(),
         };
         assert_eq!(ServerInfo::parse(INFO), server);
 

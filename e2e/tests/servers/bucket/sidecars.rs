@@ -4,6 +4,7 @@ scenario_tests!("bucket":
     forced_exits::a_second_signal_frees_no_key,
     permits::permits_conform,
     edits::edits_cost_no_lease_and_refuse_no_acquire,
+    lists::any_host_lists_the_keys_of_another,
 );
 
 mod alone {

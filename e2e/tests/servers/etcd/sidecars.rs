@@ -12,6 +12,7 @@ shared_key_tests!("etcd");
 scenario_tests!("etcd":
     permits::permits_conform,
     edits::edits_cost_no_lease_and_refuse_no_acquire,
+    lists::any_host_lists_the_keys_of_another,
 );
 
 mod alone {

@@ -3,6 +3,7 @@
 scenario_tests!("kubernetes":
     forced_exits::a_second_signal_frees_no_key,
     permits::permits_conform,
+    lists::any_host_lists_the_keys_of_another,
 );
 
 mod alone {

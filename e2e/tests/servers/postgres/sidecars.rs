@@ -11,6 +11,7 @@ mod advisory {
 
     scenario_tests!("advisory":
         edits::edits_cost_no_lease_and_refuse_no_acquire,
+        lists::any_host_lists_the_keys_of_another,
     );
 
     mod alone {
@@ -31,6 +32,7 @@ mod row {
 
     scenario_tests!("row":
         edits::edits_cost_no_lease_and_refuse_no_acquire,
+        lists::any_host_lists_the_keys_of_another,
         permits::permits_conform,
     );
 

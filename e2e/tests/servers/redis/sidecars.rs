@@ -11,6 +11,7 @@ mod essential {
 
 scenario_tests!("redis":
     edits::edits_cost_no_lease_and_refuse_no_acquire,
+    lists::any_host_lists_the_keys_of_another,
 );
 
 mod alone {

@@ -15,7 +15,7 @@ use super::{
 const RUNS: usize = 20;
 
 /// Returns the URL of one of the shared servers, as a user would write it.
-fn backend_url(backend: &str) -> String {
+pub(super) fn backend_url(backend: &str) -> String {
     let spec = spec(backend);
     let (_, server) = spec["backend"].as_object().unwrap().iter().next().unwrap();
     let text = |value: &Value| value.as_str().unwrap().to_owned();

@@ -5,6 +5,7 @@ shared_key_tests!("zookeeper");
 scenario_tests!("zookeeper":
     permits::permits_conform,
     edits::edits_cost_no_lease_and_refuse_no_acquire,
+    lists::any_host_lists_the_keys_of_another,
 );
 
 mod alone {

@@ -7,11 +7,11 @@ use async_trait::async_trait;
 use parking_lot::Mutex;
 use pawl_kit::secrets::Secret;
 use pawl_lock::{
-    Backend, BackendError, Key, Occurrence, Owner, Ttl,
+    Backend, BackendError, Key, KeyPrefix, Occurrence, Owner, Ttl,
     backend::{
         AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendProfile,
-        ErrorCategory, EventHandler, Finding, KeyInspection, ReleaseRequest, ReleaseResponse,
-        RenewRequest, RenewResponse, SafetyClass, status_reasons,
+        ErrorCategory, EventHandler, Finding, KeyInspection, KeyPage, ReleaseRequest,
+        ReleaseResponse, RenewRequest, RenewResponse, SafetyClass, status_reasons,
     },
     invisible::StrayCharacter,
     mark::{Mark, MarkRequest, MarkResponse},
@@ -90,6 +90,15 @@ impl Backend for ExplainingBackend {
 
     async fn inspect(&self, key: &Key) -> Result<KeyInspection, BackendError> {
         let result = self.backend.inspect(key).await;
+        result.map_err(|error| self.hints.add_to(error))
+    }
+
+    async fn list_keys(
+        &self,
+        prefix: &KeyPrefix,
+        cursor: Option<&str>,
+    ) -> Result<KeyPage, BackendError> {
+        let result = self.backend.list_keys(prefix, cursor).await;
         result.map_err(|error| self.hints.add_to(error))
     }
 

@@ -1,0 +1,114 @@
+//! Long lists, and `pawl list --all`.
+
+use std::{
+    io::{BufRead as _, BufReader, Write as _},
+    net::TcpListener,
+    thread,
+};
+
+use pawl_fixtures::{
+    cli::{CliFixture, EXIT_USAGE},
+    sidecar::TestSidecar,
+};
+use serde_json::{Value, json};
+
+/// Runs `pawl list --all` against a server that gives these responses in turn, and returns its
+/// output.
+fn list_from(responses: &[(u16, Value)], exit_code: i32) -> String {
+    let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = listener.local_addr().unwrap();
+    let responses = responses.to_vec();
+    thread::spawn(move || {
+        for ((status, body), socket) in responses.into_iter().zip(listener.incoming()) {
+            let mut socket = socket.unwrap();
+            let mut lines = BufReader::new(&socket).lines();
+            while !lines.next().unwrap().unwrap().is_empty() {}
+
+            let body = body.to_string();
+            let length = body.len();
+            write!(
+                socket,
+                "HTTP/1.1 {status} -\r\ncontent-length: {length}\r\n\r\n{body}"
+            )
+            .unwrap();
+        }
+    });
+
+    let arguments = format!("list --all --sidecar http://{address}");
+    CliFixture::new("").pawl(&arguments).assert_exit(exit_code)
+}
+
+fn page(names: &[&str], next_cursor: Option<&str>) -> (u16, Value) {
+    let holders = json!([{ "owner": "ann", "mode": "exclusive" }]);
+    let held = |name| json!({ "key": name, "reason": "held", "holders": holders });
+    let keys: Value = names.iter().map(held).collect();
+    (
+        200,
+        json!({ "policy": "p", "keys": keys, "nextCursor": next_cursor }),
+    )
+}
+
+#[test]
+fn a_list_that_is_cut_short_says_so_and_all_has_every_key() {
+    let sidecar = TestSidecar::start();
+    let names: Vec<_> = (0..2_000).map(|number| format!("k/{number:04}")).collect();
+    for keys in names.chunks(16) {
+        sidecar.acquire("p", &json!({ "keys": keys }).to_string());
+    }
+    let fixture = CliFixture::new("");
+    let list = |args: &str| {
+        let url = sidecar.url();
+        let line = format!("pawl list --policy p --sidecar {url} {args} > out");
+        fixture.shell(&line).assert_exit(0);
+        fixture.read("out")
+    };
+
+    assert!(list("").contains("only the oldest 1000 of 2000 leases"));
+    assert!(!list("k/0007").contains("only the oldest"));
+
+    let all = list("--all");
+    assert!(all.starts_with("policy p; held keys: 2000\nKEY     OWNER"));
+    let listed: Vec<_> = all.lines().skip(2).map(|row| &row[..6]).collect();
+    assert_eq!(listed, names);
+
+    let some: Value = serde_json::from_str(&list("--all k/199 -o json")).unwrap();
+    assert_eq!(some["keys"].as_array().unwrap().len(), 10);
+}
+
+#[test]
+fn a_key_on_several_pages_is_printed_once() {
+    let pages = [
+        page(&["b", "c"], Some("1")),
+        page(&[], Some("2")),
+        page(&["a", "b"], None),
+    ];
+
+    let output = list_from(&pages, 0);
+
+    let keys: Vec<_> = output.lines().skip(2).map(|row| &row[..1]).collect();
+    assert_eq!(keys, ["a", "b", "c"], "{output}");
+}
+
+#[test]
+fn a_list_whose_page_fails_prints_no_key() {
+    let problem = json!({ "status": 400, "code": "invalid_parameter", "detail": "start it again" });
+
+    let output = list_from(&[page(&["first"], Some("1")), (400, problem)], EXIT_USAGE);
+
+    assert!(
+        output.contains("start it again") && !output.contains("first"),
+        "{output}"
+    );
+}
+
+#[test]
+fn a_key_can_neither_start_a_line_nor_reverse_one() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    let _holder = fixture.start_holder("--owner x\u{202e}y a\u{2028}b", "");
+
+    for args in ["list", "list --all", "who a\u{2028}b"] {
+        let output = fixture.pawl(args).assert_exit(0);
+        assert!(output.is_ascii(), "{output}");
+        assert!(output.contains(r"a\u{2028}b"), "{output}");
+    }
+}

@@ -1,0 +1,44 @@
+//! The response to [`Backend::list_keys`](super::Backend::list_keys).
+
+use super::{BackendError, ErrorCategory, KeyInspection};
+use crate::Key;
+
+/// One page of the keys that may be held. It may be empty although another page follows.
+#[derive(Clone, PartialEq, Eq, Debug, Default)]
+pub struct KeyPage {
+    /// The keys, in no particular order.
+    pub keys: Vec<ListedKey>,
+    /// The cursor of the next page, or `None` if this is the last one. It may contain the name of
+    /// any key of the scope.
+    pub next_cursor: Option<String>,
+}
+
+/// A key that may be held.
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ListedKey {
+    /// The key.
+    pub key: Key,
+    /// Its state, or `None` if that takes a call of [`Backend::inspect`](super::Backend::inspect).
+    pub inspection: Option<KeyInspection>,
+}
+
+impl ListedKey {
+    /// Lists a key whose state is not known.
+    pub const fn name_only(key: Key) -> Self {
+        Self {
+            key,
+            inspection: None,
+        }
+    }
+}
+
+impl BackendError {
+    /// The [reason](Self::reason) of [`Self::stale_cursor`].
+    pub const STALE_CURSOR: &'static str = "StaleCursor";
+
+    /// Creates the error for a list that would miss keys if it continued at its cursor.
+    pub fn stale_cursor() -> Self {
+        let message = "the server has restarted, failed over or moved keys since the first page";
+        Self::not_applied(ErrorCategory::Unavailable, message).with_reason(Self::STALE_CURSOR)
+    }
+}

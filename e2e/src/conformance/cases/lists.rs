@@ -1,0 +1,127 @@
+//! Listing the held keys of a scope.
+
+use std::{collections::BTreeSet, time::Duration};
+
+use futures::{StreamExt as _, stream};
+use pawl_backends::Scope;
+use pawl_lock::{backend::BusyReason, lease::LockMode};
+
+use crate::{
+    conformance::{CaseContext, context::SHORT_TTL},
+    harness::{AcquireRequestExt as _, assert_extended, expect_response, key, owner, wait_for},
+};
+
+/// Each key has its holders and waiters. Released keys and those of other scopes are left out.
+pub async fn a_list_has_the_held_keys_of_its_scope(cx: &CaseContext) {
+    let a = cx.sidecar_on("web-1").await;
+    let b = cx.sidecar_on("web-2").await;
+    let attempt = |name| cx.attempt(&key(name), &a.profile());
+    assert_eq!(b.list_held("").await.len(), 0);
+
+    let exclusive = attempt("exclusive").with_owner("ann");
+    let token = a.expect_granted(&exclusive).await.token;
+    let waiter = attempt("exclusive").queued_with_age(Duration::ZERO);
+    b.expect_busy(&waiter).await;
+    for sidecar in [&a, &b] {
+        let shared = attempt("shared").with_mode(LockMode::Shared);
+        sidecar.expect_granted(&shared).await;
+    }
+    let (_, released, released_token) = cx.hold_new_key(&a).await;
+    a.expect_released(&released, released_token).await;
+
+    let prefix = cx.scope().as_str();
+    let other_scope = Scope::with_prefix(prefix).expect("a valid prefix");
+    let stranger = cx.sidecar_in(&other_scope).await;
+    stranger.expect_granted(&attempt("foreign")).await;
+
+    let held = cx.sidecar_on("laptop").await.list_held("").await;
+    assert_eq!(Vec::from_iter(held.keys()), ["exclusive", "shared"]);
+    assert_eq!(held["shared"].holders.len(), 2);
+    assert_eq!(held["exclusive"].waiters, 1);
+
+    let holder = &held["exclusive"].holders[0];
+    assert_eq!(holder.owner, owner("ann"));
+    assert_eq!(holder.host, Some(owner("web-1")));
+    assert_eq!(holder.token, Some(token));
+    assert!(holder.held_for.is_some());
+}
+
+/// No character of a prefix has the meaning that it has in a glob, in `LIKE` or in an encoding.
+pub async fn a_prefix_is_text(cx: &CaseContext) {
+    let a = cx.sidecar().await;
+    let names = [
+        "a", "ab", "A", "a*", "a?", "a[b]", "a\\b", "a%", "a%25", "a_", "a'", "a}", "a}:e", "a|b",
+        "a/.b", "a b", "a\u{e4}", "a\u{f6}",
+    ];
+    for name in names {
+        a.expect_granted(&cx.attempt(&key(name), &a.profile()))
+            .await;
+    }
+
+    for prefix in names
+        .into_iter()
+        .chain(["", "*", "a[", "a\\", "a/.", "a%C3", "b"])
+    {
+        let expected = names.into_iter().filter(|name| name.starts_with(prefix));
+        let expected: BTreeSet<String> = expected.map(String::from).collect();
+        let listed: BTreeSet<String> = a.list_held(prefix).await.into_keys().collect();
+        assert_eq!(listed, expected, "{prefix}");
+    }
+}
+
+/// A new sidecar tells the two apart, also where only a heartbeat shows that a holder is alive.
+pub async fn a_renewed_hold_is_listed_as_held_and_a_dead_one_is_not(cx: &CaseContext) {
+    let [alive, dead] = cx.sidecars().await;
+    let ttl = 3 * SHORT_TTL;
+    let attempt = |name| cx.attempt(&key(name), &alive.profile());
+
+    let hold = attempt("alive").with_ttl(ttl);
+    let token = alive.expect_granted(&hold).await.token;
+    assert_extended(alive.renew(&hold, token).await);
+    dead.expect_granted(&attempt("dead").with_ttl(ttl)).await;
+    drop(dead);
+
+    wait_for("the dead holder to be recognized")
+        .until(async || {
+            assert_extended(alive.renew(&hold, token).await);
+            let held = cx.sidecar().await.list_held("").await;
+            let is_in_use = |name| {
+                held.get(name)
+                    .is_some_and(|it| it.holders[0].reason == BusyReason::Held)
+            };
+            assert!(is_in_use("alive"), "{held:?}");
+            !is_in_use("dead")
+        })
+        .await;
+}
+
+/// There are more keys than one page of any backend has.
+pub async fn pages_miss_no_key_while_others_come_and_go(cx: &CaseContext) {
+    const KEYS: usize = 1_100;
+    let [a, b] = cx.sidecars().await;
+    let mut missing: BTreeSet<_> = (0..KEYS).map(|_| cx.new_key()).collect();
+    stream::iter(&missing)
+        .for_each_concurrent(16, async |key| {
+            a.acquire_until_granted(&cx.attempt(key, &a.profile()))
+                .await;
+        })
+        .await;
+
+    let mut cursor = None;
+    loop {
+        let page = expect_response("list_keys", b.list_page("", cursor.as_deref())).await;
+        assert!(page.keys.len() < KEYS, "a page is not bounded");
+        for listed in page.keys {
+            missing.remove(&listed.key);
+        }
+        cursor = page.next_cursor;
+        if cursor.is_none() {
+            break;
+        }
+
+        let (_, hold, token) = cx.hold_new_key(&a).await;
+        cx.hold_new_key(&a).await;
+        a.expect_released(&hold, token).await;
+    }
+    assert_eq!(missing, BTreeSet::new());
+}

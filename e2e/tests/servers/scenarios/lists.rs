@@ -1,0 +1,43 @@
+//! A scenario for `pawl list --all`.
+
+use pawl_e2e::{cluster::images::workspace_binary, sidecar::requests::acquire};
+use tokio::process::Command;
+
+use super::{
+    private_sidecars::backend_url, shared_keys::start_two_sidecars, shared_servers::environment,
+};
+
+/// Both another sidecar and a private one print each key once, with its owner, host and token.
+pub(crate) async fn any_host_lists_the_keys_of_another(backend: &str) {
+    let [one, other] = start_two_sidecars(backend).await;
+    let prefix = format!("{backend}/listed/");
+    let mut expected = Vec::new();
+    for number in 0..3 {
+        let key = format!("{prefix}{number}");
+        let (_, token) = acquire(&one, &key, r#"{"owner":"pipeline-7"}"#).await;
+        expected.push(format!("{key} pipeline-7 one exclusive held {token}"));
+    }
+
+    let running = vec![format!("--sidecar={}", other.url())];
+    let private = vec![
+        format!("--backend={}", backend_url(backend)),
+        "--set=metadata.namespace=e2e".into(),
+        format!("--set=metadata.name={}", pawl_e2e::sidecar::POLICY_NAME),
+        "--set=lease.maxTtl=10s".into(),
+    ];
+    for options in [running, private] {
+        let mut list = Command::new(workspace_binary("pawl").unwrap());
+        list.args(["list", "--all", &prefix]).args(&options);
+        let output = list
+            .envs(environment(backend).await)
+            .output()
+            .await
+            .unwrap();
+        assert!(output.status.success(), "{output:?}");
+
+        let text = String::from_utf8(output.stdout).unwrap();
+        let first_columns = |row: &str| Vec::from_iter(row.split_whitespace().take(6)).join(" ");
+        let rows: Vec<_> = text.lines().skip(2).map(first_columns).collect();
+        assert_eq!(rows, expected, "{options:?}: {text}");
+    }
+}
