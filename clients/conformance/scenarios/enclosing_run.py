@@ -2,7 +2,7 @@
 
 import re
 
-from ..checks import require, require_equal
+from ..checks import require, require_equal, wait_until
 from ..probe import Call, Probe
 from ..scene import Scene, scenario
 from ..servers import POLICY, Sidecar
@@ -91,3 +91,15 @@ def only_a_key_in_the_variable_costs_a_request_which_is_retried(scene: Scene) ->
     holders = [{"owner": "run", "mode": "exclusive", "fencingToken": 7}]
     sidecar.expect("GET").respond(200, {"policy": POLICY, "held": True, "holders": holders})
     require_refused(call)
+
+
+@scenario()
+def a_cancellation_ends_the_request_that_confirms_the_run(scene: Scene) -> None:
+    sidecar = scene.scripted()
+    call = start_command(scene, sidecar.url, entry("k", 7)).start("lock", "k")
+    request = sidecar.expect("GET")
+
+    call.then("cancel").result()
+    call.error("Cancelled", timeout=5)
+    wait_until(request.is_closed, "the client closes the connection")
+    sidecar.expect_nothing()

@@ -287,7 +287,7 @@ def a_try_shares_the_outer_lease(scene: Scene) -> None:
     require_equal(nest(outer, op="tryLock").token, outer.token, "the token")
 
 
-@scenario(double=True, sidecar=False, cases=["released", "lost"])
+@scenario(double=True, sidecar=False, cases=["released", "lost", "cancelled"])
 def once_marks_its_run_when_the_inner_leases_have_ended(scene: Scene, case: str) -> None:
     probe = scene.probe()
     job = enclose(probe, "once")
@@ -302,6 +302,12 @@ def once_marks_its_run_when_the_inner_leases_have_ended(scene: Scene, case: str)
         inner.release()
         require_equal(job.result(), {"ran": True}, "the result")
         require_equal(probe.start("once", "k").result(), {"ran": False}, "the next result")
+    elif case == "cancelled":
+        job.then("cancel").result()
+        job.error("Cancelled")
+        require_held(probe)
+        inner.then("release").reply()
+        probe.work("once", "k")
     else:
         probe.call("lose", key="k")
         inner.then("release").error("Lost")

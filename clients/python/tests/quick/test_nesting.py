@@ -87,6 +87,14 @@ def test_a_block_encloses_a_lease_that_another_task_has_acquired(double: MemoryS
     asyncio.run(main())
 
 
+def test_a_block_encloses_a_lease_that_another_thread_has_acquired(double: MemorySidecar) -> None:
+    locks = pawl.Client(double)
+    outer = contextvars.Context().run(locks.lock, "k")
+
+    with outer, locks.lock("k", reentrant=True, wait=0) as inner:
+        assert inner.token == outer.token
+
+
 def test_the_two_kinds_of_clients_do_not_wait_for_each_other(double: MemorySidecar) -> None:
     async def inner() -> None:
         await pawl.AsyncClient(double).lock("k", reentrant=True, wait=1)

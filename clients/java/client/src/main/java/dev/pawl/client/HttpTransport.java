@@ -17,6 +17,7 @@ import java.nio.file.NoSuchFileException;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.Optional;
+import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.CompletionException;
 
 /** The transport to a real sidecar. */
@@ -25,6 +26,11 @@ final class HttpTransport implements Transport {
 
   /** How long connecting and sending an acquire may take. */
   private static final Duration SEND_TIMEOUT = Duration.ofSeconds(5);
+
+  /** A way to wait for a response. */
+  private interface Wait {
+    boolean completes(CompletableFuture<?> response, Duration timeout);
+  }
 
   private final String url;
   private final String host;
@@ -48,7 +54,7 @@ final class HttpTransport implements Transport {
 
   @Override
   public Optional<Holder> holder(String policy, String key) {
-    JsonObject state = inspect(policy, key, INSPECT_TIMEOUT);
+    JsonObject state = inspect(policy, key, INSPECT_TIMEOUT, Threads::awaitUninterruptibly);
     return Wire.text(state, "held").filter("true"::equals).map(held -> Wire.decodeHolder(state));
   }
 
@@ -58,8 +64,18 @@ final class HttpTransport implements Transport {
   }
 
   @Override
-  public void checkEnclosingRuns(AcquireRequest request, Moment giveUpAt) {
-    runs.check(request, key -> inspect(request.policy(), key, giveUpAt.limit(INSPECT_TIMEOUT)));
+  public void checkEnclosingRuns(AcquireRequest request, Moment giveUpAt)
+      throws InterruptedException {
+    Wait wait = Threads::awaitUntilInterrupted;
+    try {
+      runs.check(
+          request, key -> inspect(request.policy(), key, giveUpAt.limit(INSPECT_TIMEOUT), wait));
+    } catch (UnavailableException error) {
+      if (Thread.interrupted()) {
+        throw new InterruptedException();
+      }
+      throw error;
+    }
   }
 
   @Override
@@ -80,6 +96,11 @@ final class HttpTransport implements Transport {
 
   /** Sends a request, and returns the body of its response. An interrupt does not end the call. */
   JsonObject call(String methodAndPath, String body, int expectedStatus, Duration timeout) {
+    return call(methodAndPath, body, expectedStatus, timeout, Threads::awaitUninterruptibly);
+  }
+
+  private JsonObject call(
+      String methodAndPath, String body, int expectedStatus, Duration timeout, Wait wait) {
     if (timeout.isZero()) {
       throw UnavailableException.noSidecar("the lease's deadline left no time for the request");
     }
@@ -87,7 +108,7 @@ final class HttpTransport implements Transport {
     Moment giveUpAt = Moment.after(timeout);
     var exchange = new Exchange(Optional.empty());
     exchange.send(pool, format(methodAndPath, "", body), giveUpAt);
-    if (!Threads.awaitUninterruptibly(exchange.response(), giveUpAt.remaining())) {
+    if (!wait.completes(exchange.response(), giveUpAt.remaining())) {
       exchange.poll();
       exchange.abort();
       exchange.onError(new SocketTimeoutException("timed out"));
@@ -112,9 +133,9 @@ final class HttpTransport implements Transport {
   }
 
   /** Returns what the sidecar knows of a key. */
-  private JsonObject inspect(String policy, String key, Duration timeout) {
+  private JsonObject inspect(String policy, String key, Duration timeout, Wait wait) {
     String path = "/v1/locks/" + Wire.encode(policy) + "/" + Wire.encode(key);
-    JsonObject state = call("GET " + path, "", 200, timeout);
+    JsonObject state = call("GET " + path, "", 200, timeout, wait);
     if (!state.has("held")) {
       throw UnavailableException.noSidecar("the response of " + url + " is not the state of a key");
     }

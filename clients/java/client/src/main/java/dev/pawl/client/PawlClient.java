@@ -260,6 +260,12 @@ public final class PawlClient implements AutoCloseable {
           return null;
         });
 
+    try {
+      run.share().awaitInner();
+    } catch (InterruptedException _) {
+      Thread.currentThread().interrupt();
+    }
+
     // The work may have returned early because of the interrupt.
     if (Thread.currentThread().isInterrupted()) {
       run.close();

@@ -135,20 +135,37 @@ final class Share {
     }
   }
 
+  /** Waits until the inner shares are closed, or this one has ended. */
+  void awaitInner() throws InterruptedException {
+    for (var change = nextChange(); change.isPresent(); change = nextChange()) {
+      Threads.await(change.get(), Durations.MAX);
+    }
+  }
+
   /** Like {@link #close}, but first waits for the inner shares, because only the last can mark. */
   void closeWithMark(Consumer<LeaseState> mark) {
-    for (var inner = findInner(); inner.isPresent() && isHeld(); inner = findInner()) {
-      var change = new CompletableFuture<Void>();
-      addListener(() -> change.complete(null));
-      inner.get().afterClose(() -> change.complete(null));
-      afterClose(() -> change.complete(null));
-      Threads.join(change);
+    for (var change = nextChange(); change.isPresent(); change = nextChange()) {
+      Threads.join(change.get());
     }
 
     close(mark);
     if (isDetached) {
       throw LeaseState.notMarked(Event.Ended.RELEASED.detail());
     }
+  }
+
+  /** Returns the end of an inner share or of this one, or nothing if neither is left to await. */
+  private Optional<CompletableFuture<Void>> nextChange() {
+    Optional<Share> inner = findInner();
+    if (inner.isEmpty() || !isHeld()) {
+      return Optional.empty();
+    }
+
+    var change = new CompletableFuture<Void>();
+    addListener(() -> change.complete(null));
+    inner.get().afterClose(() -> change.complete(null));
+    afterClose(() -> change.complete(null));
+    return Optional.of(change);
   }
 
   /** Returns another open share. From now on, only such a one can get an inner share. */

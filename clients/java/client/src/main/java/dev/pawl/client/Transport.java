@@ -13,7 +13,8 @@ interface Transport {
   Object identity();
 
   /** Fails if a {@code pawl run} that has started this process holds a key of the request. */
-  default void checkEnclosingRuns(AcquireRequest request, Moment giveUpAt) {}
+  default void checkEnclosingRuns(AcquireRequest request, Moment giveUpAt)
+      throws InterruptedException {}
 
   default void closeIdleConnections() {}
 }
