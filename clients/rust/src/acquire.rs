@@ -29,7 +29,7 @@ pub(crate) async fn acquire(client: &Client, request: &AcquireRequest) -> Result
         return Ok(lease);
     }
 
-    if request.is_try {
+    if request.is_try() {
         try_lock::acquire(&client.transport, request).await
     } else {
         acquire_with_retries(client, request).await
@@ -133,7 +133,7 @@ impl<'a> Attempt<'a> {
                 Event::Granted(grant) => return Ok(grant),
                 Event::Refused(error) => return Err(error),
                 Event::Ended(end) => return Err(no_grant(&end.detail)),
-                Event::Failing(error) if self.request.is_try => return Err(error),
+                Event::Failing(error) if self.request.is_try() => return Err(error),
                 Event::Failing(error) => {
                     if !is_failing {
                         warn!(

@@ -13,7 +13,7 @@ use crate::client::Client;
 use crate::clock::MAX_DURATION;
 use crate::error::{Error, RunError};
 use crate::lease::{Lease, OuterLease};
-use crate::request::{AcquireRequest, QueueCallback, Wait};
+use crate::request::{AcquireKind, AcquireRequest, QueueCallback, Wait};
 
 /// How long `lead` pauses before it campaigns again.
 const CAMPAIGN_DELAY: Duration = Duration::from_secs(1);
@@ -206,7 +206,7 @@ impl IntoFuture for Acquire<TryLock> {
     type IntoFuture = Pin<Box<dyn Future<Output = Self::Output> + Send>>;
 
     fn into_future(mut self) -> Self::IntoFuture {
-        self.request.is_try = true;
+        self.request.kind = AcquireKind::Try;
         self.request.wait = Wait::For(Duration::ZERO);
         Box::pin(async move {
             match acquire(&self.client, &self.request).await {
@@ -283,7 +283,7 @@ impl Acquire<Once> {
     where
         Fut: Future<Output = Result<T, E>>,
     {
-        self.request.is_once = true;
+        self.request.kind = AcquireKind::Once;
         let lease = match acquire(&self.client, &self.request).await {
             Err(error) if error.code() == "already_done" => return Ok(OnceOutcome::AlreadyDone),
             result => result?,

@@ -14,12 +14,12 @@ pub(crate) const ONLY_POLICY: &str = "-";
 /// The arguments of an acquire. An option that is `None` has its default.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct AcquireRequest {
+    pub(crate) kind: AcquireKind,
     pub(crate) policy: String,
     /// The keys in the caller's order, without duplicates.
     pub(crate) keys: Vec<String>,
     pub(crate) wait: Wait,
     pub(crate) skip_if_held: bool,
-    pub(crate) is_try: bool,
     pub(crate) timeout: Option<Duration>,
     pub(crate) is_shared: bool,
     /// The lease that a re-entrant acquire may share.
@@ -30,10 +30,18 @@ pub(crate) struct AcquireRequest {
     pub(crate) max_hold: Option<Duration>,
     pub(crate) min_hold: Option<Duration>,
     pub(crate) margin: Option<Duration>,
-    pub(crate) is_once: bool,
     pub(crate) occurrence: Option<String>,
     pub(crate) keep: Option<Duration>,
     pub(crate) on_queued: Option<QueueCallback>,
+}
+
+/// What an acquire is for. That of a leader is a plain lock.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) enum AcquireKind {
+    #[default]
+    Lock,
+    Try,
+    Once,
 }
 
 /// How long an acquire waits for a busy key.
@@ -57,6 +65,14 @@ impl fmt::Debug for QueueCallback {
 }
 
 impl AcquireRequest {
+    pub(crate) fn is_try(&self) -> bool {
+        self.kind == AcquireKind::Try
+    }
+
+    pub(crate) fn is_once(&self) -> bool {
+        self.kind == AcquireKind::Once
+    }
+
     /// Validates what the sidecar cannot validate, because it would not reach it intact.
     pub(crate) fn validate(&self) -> Result<(), Error> {
         if self.keys.is_empty() {

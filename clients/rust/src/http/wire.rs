@@ -39,7 +39,7 @@ pub(super) struct KeyLease {
 }
 
 pub(super) fn acquire_path(request: &AcquireRequest) -> String {
-    let resource = if request.is_once { "once" } else { "locks" };
+    let resource = if request.is_once() { "once" } else { "locks" };
     let policy = segment(&request.policy);
     match request.keys.as_slice() {
         [key] => format!("/v1/{resource}/{policy}/{}", segment(key)),

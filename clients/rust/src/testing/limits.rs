@@ -30,7 +30,7 @@ pub(super) fn check_request(request: &AcquireRequest) -> Result<(), Error> {
     if request.is_shared && request.min_hold.is_some() {
         return refuse("min_hold requires an exclusive lease; remove either it or shared");
     }
-    if request.is_once {
+    if request.is_once() {
         check_run(request.occurrence.as_deref(), request.keep)?;
     }
     if let Some(permits) = request.permits {

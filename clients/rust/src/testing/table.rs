@@ -114,7 +114,7 @@ impl LockTable {
         if self.is_failing {
             return Admission::Refused(failure());
         }
-        if request.is_once && self.marks.contains_key(&mark_id(request)) {
+        if request.is_once() && self.marks.contains_key(&mark_id(request)) {
             return Admission::Refused(Error::invalid("already_done", "the job is already done"));
         }
 
