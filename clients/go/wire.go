@@ -5,6 +5,7 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/http"
 	"net/url"
@@ -90,7 +91,7 @@ type event struct {
 func readEvent(lines *bufio.Reader) (event, error) {
 	var e event
 	for {
-		line, err := lines.ReadBytes('\n')
+		line, err := readLine(lines)
 		if err != nil {
 			return event{}, err
 		}
@@ -107,6 +108,19 @@ func readEvent(lines *bufio.Reader) (event, error) {
 			e.data = append(e.data, value...)
 		}
 	}
+}
+
+// readLine returns a line that is valid until the next read. It copies only one that is too long
+// for the buffer.
+func readLine(lines *bufio.Reader) ([]byte, error) {
+	line, err := lines.ReadSlice('\n')
+	if !errors.Is(err, bufio.ErrBufferFull) {
+		return line, err
+	}
+
+	start := bytes.Clone(line)
+	rest, err := lines.ReadBytes('\n')
+	return append(start, rest...), err
 }
 
 type expiryData struct {
