@@ -8,7 +8,8 @@ use std::{
 
 use crate::{
     Error,
-    results::{BenchResults, Measurement},
+    cases::features::FeatureFilter,
+    results::{BenchResults, FeatureCost, Measurement},
     table,
 };
 
@@ -22,6 +23,8 @@ pub struct RunSettings {
     pub(crate) round_duration: Duration,
     /// The number of cycles that are counted. A round with think time has a tenth as many.
     pub(crate) cycles: u32,
+    /// The number of calls in a round of the features case.
+    pub(crate) feature_calls: u32,
     /// The number of locks for the "10,000 held" rows, and of keys in the residue case.
     pub(crate) held_locks: u32,
     /// The ttl of those locks.
@@ -40,6 +43,7 @@ impl RunSettings {
         rounds: 9,
         round_duration: Duration::from_millis(400),
         cycles: 1_000,
+        feature_calls: 11,
         held_locks: 10_000,
         ttl: Duration::from_secs(10),
         growth_steps: &[1_000, 10_000, 100_000],
@@ -52,6 +56,7 @@ impl RunSettings {
         rounds: 1,
         round_duration: Duration::from_millis(300),
         cycles: 200,
+        feature_calls: 3,
         held_locks: 100,
         ttl: Duration::from_secs(3),
         growth_steps: &[100],
@@ -66,6 +71,8 @@ pub struct Bench {
     pub(crate) settings: RunSettings,
     /// The directory for results and the binaries of other clients.
     pub(crate) dir: PathBuf,
+    /// The part of the features case that is measured.
+    pub filter: FeatureFilter,
     /// The results of this run, merged with those of earlier runs in the same directory.
     pub results: BenchResults,
 }
@@ -80,6 +87,7 @@ impl Bench {
         Ok(Self {
             settings,
             dir,
+            filter: FeatureFilter::default(),
             results,
         })
     }
@@ -94,6 +102,12 @@ impl Bench {
 
         eprintln!("  {line}");
         self.results.figures.insert(row.to_owned(), measurement);
+        self.results.write(&self.dir)
+    }
+
+    /// Saves a result of the features case.
+    pub(crate) fn record_feature(&mut self, cost: FeatureCost) -> Result<(), Error> {
+        self.results.set_feature(cost);
         self.results.write(&self.dir)
     }
 }

@@ -2,6 +2,7 @@
 //! [table](crate::table).
 
 mod clients;
+pub mod features;
 mod fleet;
 mod growth;
 mod held;
@@ -28,6 +29,8 @@ const ONE_HOP: Duration = Duration::from_micros(400);
 pub enum BenchCase {
     /// Cycles of four client libraries on Redis, each against the usual library of its language.
     Clients,
+    /// Every feature through every interface, against a plain cycle, on Redis and Postgres.
+    Features,
     /// One key that ten pods compete for, on Redis, Postgres, PgBouncer and etcd.
     HotKey,
     /// The load that 10, 50 and 100 idle holders or standbys put on each kind of server.
@@ -55,6 +58,7 @@ impl BenchCase {
     pub async fn run(self, bench: &mut Bench) -> Result<(), Error> {
         match self {
             Self::Clients => clients::measure(bench).await,
+            Self::Features => features::measure(bench).await,
             Self::HotKey => hot_key::measure(bench).await,
             Self::Fleet => fleet::measure(bench).await,
             Self::Redis => redis::measure(bench).await,

@@ -13,7 +13,7 @@ use futures::FutureExt as _;
 use pawl_bench::{
     Error,
     bench::{Bench, RunSettings},
-    cases::BenchCase,
+    cases::{BenchCase, features::FeatureFilter},
     delay, quick, results, table,
 };
 use pawl_kit::clock::Clock;
@@ -36,6 +36,8 @@ struct Arguments {
     /// The directory for the results.
     #[arg(long, global = true, default_value = "target/bench")]
     out: PathBuf,
+    #[command(flatten)]
+    filter: FeatureFilter,
 }
 
 #[derive(Subcommand)]
@@ -79,11 +81,14 @@ async fn run(arguments: Arguments) -> Result<bool, Error> {
         cases,
         trial,
         out,
+        filter,
     } = arguments;
 
     match role {
-        None if trial => return measure(&cases, &out.join("trial"), RunSettings::TRIAL).await,
-        None => return measure(&cases, &out, RunSettings::FULL).await,
+        None if trial => {
+            return measure(&cases, &out.join("trial"), RunSettings::TRIAL, filter).await;
+        }
+        None => return measure(&cases, &out, RunSettings::FULL, filter).await,
         Some(BenchCommand::Quick) => return quick::run(&out).await,
         Some(BenchCommand::Publish { docs }) => results::publish(&out, &docs)?,
         Some(BenchCommand::Delay { server, micros }) => {
@@ -94,9 +99,15 @@ async fn run(arguments: Arguments) -> Result<bool, Error> {
 }
 
 /// Runs the selected cases and prints the table. Returns whether all of them completed.
-async fn measure(cases: &[BenchCase], dir: &Path, settings: RunSettings) -> Result<bool, Error> {
+async fn measure(
+    cases: &[BenchCase],
+    dir: &Path,
+    settings: RunSettings,
+    filter: FeatureFilter,
+) -> Result<bool, Error> {
     pin_to_two_cores();
     let mut bench = Bench::open(dir, settings)?;
+    bench.filter = filter;
     let clock = Clock::system();
     let mut failed = Vec::new();
 
@@ -114,7 +125,7 @@ async fn measure(cases: &[BenchCase], dir: &Path, settings: RunSettings) -> Resu
     }
 
     println!("{}", table::render_figures(&bench.results));
-    print!("{}", table::render_growth(&bench.results));
+    print!("{}", table::render_measurements(&bench.results));
     if !failed.is_empty() {
         eprintln!("These cases failed, and their remaining rows keep earlier figures: {failed:?}");
     }

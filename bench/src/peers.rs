@@ -8,6 +8,7 @@ use std::{
     process::{Command, Stdio},
 };
 
+use pawl_fixtures::programs::require_built;
 use tokio::{
     io::{AsyncBufReadExt, AsyncWriteExt, BufReader, Lines},
     process::{Child, ChildStdin, ChildStdout},
@@ -45,7 +46,10 @@ impl PeerProcess {
                 .current_dir(source_dir().join("java")),
         )?;
 
-        let mut sources = vec![source_dir().join("java/Peer.java")];
+        let mut sources = vec![
+            source_dir().join("java/Peer.java"),
+            source_dir().join("java/Features.java"),
+        ];
         for entry in fs::read_dir(client_dir("java/client/src/main/java/dev/pawl/client"))? {
             sources.push(entry?.path());
         }
@@ -101,6 +105,12 @@ impl PeerProcess {
                 .arg(dir.join("peer.mjs"))
                 .arg(client.join("dist/index.js")),
         )
+    }
+
+    /// Starts the Rust program, which `make bench` has built.
+    pub(crate) fn rust() -> Result<Self, Error> {
+        let program = require_built("pawl-bench-peer");
+        Self::start(&mut tokio::process::Command::new(program))
     }
 
     fn start(command: &mut tokio::process::Command) -> Result<Self, Error> {

@@ -5,7 +5,11 @@ use std::{collections::BTreeMap, fs, io::ErrorKind, path::Path};
 use pawl_kit::clock::Clock;
 use serde::{Deserialize, Serialize};
 
-use crate::{Error, charts, table};
+use crate::{
+    Error,
+    cases::features::{Feature, HeldKeys, Interface, Server},
+    charts, table,
+};
 
 /// The name of the file with the results.
 pub const RESULTS_FILE: &str = "bench.json";
@@ -16,7 +20,7 @@ type ChartRenderer = fn(&BenchResults) -> Result<String, Error>;
 /// The pages in `docs`, each with the function that renders its table.
 const PAGES: [(&str, TableRenderer); 3] = [
     ("performance.md", table::render_figures),
-    ("development/measurements.md", table::render_growth),
+    ("development/measurements.md", table::render_measurements),
     ("development/scale.md", table::render_fleet),
 ];
 
@@ -41,6 +45,30 @@ pub struct BenchResults {
     /// The results of the fleet case. Those of one server and role are adjacent, and ordered by size.
     #[serde(default)]
     pub fleet: Vec<FleetLoad>,
+    /// The results of the features case, ordered by server, held keys, feature and interface.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub features: Vec<FeatureCost>,
+}
+
+/// How long a feature takes through one interface.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub struct FeatureCost {
+    /// The server of the locks.
+    pub server: Server,
+    /// How many other keys the sidecar held.
+    pub held: HeldKeys,
+    /// What was called.
+    pub feature: Feature,
+    /// Through what it was called.
+    pub interface: Interface,
+    /// Its time, divided by that of a plain cycle over HTTP.
+    pub ratio: f64,
+    /// Its time.
+    pub micros: f64,
+    /// The time of that plain cycle.
+    pub reference_micros: f64,
+    /// The processor that it was measured on, and its number of cores.
+    pub machine: String,
 }
 
 /// What the pods of an idle fleet do.
@@ -159,6 +187,22 @@ impl BenchResults {
         }
     }
 
+    /// Adds a result of the features case, or replaces an earlier one.
+    pub(crate) fn set_feature(&mut self, cost: FeatureCost) {
+        let cell = |cost: &FeatureCost| (cost.server, cost.held, cost.feature, cost.interface);
+        match self.features.binary_search_by_key(&cell(&cost), cell) {
+            Ok(index) => self.features[index] = cost,
+            Err(index) => self.features.insert(index, cost),
+        }
+    }
+
+    fn is_empty(&self) -> bool {
+        self.figures.is_empty()
+            && self.growth.is_empty()
+            && self.fleet.is_empty()
+            && self.features.is_empty()
+    }
+
     /// Writes the results to `dir`, replacing the file.
     pub fn write(&self, dir: &Path) -> Result<(), Error> {
         Ok(fs::write(
@@ -172,7 +216,7 @@ impl BenchResults {
 /// keep their published values, dates and machines.
 pub fn publish(from: &Path, docs: &Path) -> Result<(), Error> {
     let new = BenchResults::read(from)?;
-    if new.figures.is_empty() && new.growth.is_empty() && new.fleet.is_empty() {
+    if new.is_empty() {
         return Err(format!("no results in {}: run `make bench` first", from.display()).into());
     }
 
@@ -183,6 +227,9 @@ pub fn publish(from: &Path, docs: &Path) -> Result<(), Error> {
     published.growth.extend(new.growth);
     if !new.fleet.is_empty() {
         published.fleet = new.fleet;
+    }
+    for cost in new.features {
+        published.set_feature(cost);
     }
 
     for (page, table) in PAGES {

@@ -3,10 +3,12 @@
 use std::{collections::BTreeSet, fmt::Write as _};
 
 use TargetBound::{AtLeast, AtMost, Unbounded};
+use clap::ValueEnum as _;
 
 use crate::{
-    bench::to_f64,
-    results::{BenchResults, FleetLoad, FleetRole, Measurement, SidecarUsage},
+    bench::{median, to_f64},
+    cases::features::Interface,
+    results::{BenchResults, FeatureCost, FleetLoad, FleetRole, Measurement, SidecarUsage},
 };
 
 /// The target that a row's result should meet.
@@ -188,9 +190,46 @@ fn format_load(load: &FleetLoad, pods: u16) -> String {
     format!("| {} | {pods} | {} |\n", load.server, cells.join(" | "))
 }
 
-/// Renders what a sidecar needs for many leases as Markdown. Returns nothing if that was not
-/// measured.
-pub fn render_growth(results: &BenchResults) -> String {
+/// Renders the results that only developers need as Markdown.
+pub fn render_measurements(results: &BenchResults) -> String {
+    render_growth(results) + &render_features(results)
+}
+
+/// Renders a table of features and interfaces for each server and number of held keys. Returns
+/// nothing if none was measured.
+fn render_features(results: &BenchResults) -> String {
+    let costs = &results.features;
+    if costs.is_empty() {
+        return String::new();
+    }
+    let interfaces = Interface::value_variants();
+    let names = Vec::from_iter(interfaces.iter().map(ToString::to_string)).join(" | ");
+    let rule = "---|".repeat(interfaces.len());
+    let mut text = "\n## The cost of each feature\n".to_owned();
+
+    for table in costs.chunk_by(|a, b| (a.server, a.held) == (b.server, b.held)) {
+        let FeatureCost { server, held, .. } = table[0];
+        let mut plain = Vec::from_iter(table.iter().map(|cost| cost.reference_micros));
+        let plain = format_number(median(&mut plain));
+        let heading = format!("{server}, {held} keys: 1x is {plain} µs");
+        let _ = writeln!(text, "\n| {heading} | {names} |\n|---|{rule}");
+
+        for row in table.chunk_by(|a, b| a.feature == b.feature) {
+            let cells = interfaces.iter().map(|interface| {
+                let cost = row.iter().find(|cost| cost.interface == *interface);
+                cost.map_or_default(|cost| format_number(cost.ratio) + "x")
+            });
+            let cells = Vec::from_iter(cells).join(" | ");
+            let _ = writeln!(text, "| {} | {cells} |", row[0].feature);
+        }
+    }
+
+    let machines = costs.iter().map(|cost| cost.machine.as_str());
+    text + &render_source("features", machines.collect())
+}
+
+/// Renders what a sidecar needs for many leases. Returns nothing if that was not measured.
+fn render_growth(results: &BenchResults) -> String {
     if results.growth.is_empty() {
         return String::new();
     }
@@ -272,10 +311,46 @@ pub(crate) fn format_number(value: f64) -> String {
 
 #[cfg(test)]
 mod tests {
-    use clap::ValueEnum as _;
-
     use super::*;
-    use crate::cases::BenchCase;
+    use crate::cases::{
+        BenchCase,
+        features::{Feature, HeldKeys, Server},
+    };
+
+    #[test]
+    fn a_feature_keeps_its_cell_in_whatever_order_it_is_measured() {
+        let mut results = BenchResults::default();
+        for (feature, interface, ratio) in [
+            (Feature::List, Interface::Pawl, 9.0),
+            (Feature::Lock, Interface::Rust, 2.0),
+            (Feature::Lock, Interface::Http, 1.0),
+            (Feature::List, Interface::Pawl, 7.5),
+        ] {
+            results.set_feature(FeatureCost {
+                server: Server::Redis,
+                held: HeldKeys::Few,
+                feature,
+                interface,
+                ratio,
+                micros: 200.0 * ratio,
+                reference_micros: 200.0,
+                machine: "a machine".to_owned(),
+            });
+        }
+
+        expect_test::expect![[r"
+
+            ## The cost of each feature
+
+            | redis, few keys: 1x is 200 µs | http | pawl | go | java | node | python | rust |
+            |---|---|---|---|---|---|---|---|
+            | lock | 1x |  |  |  |  |  | 2x |
+            | list |  | 7.5x |  |  |  |  |  |
+
+            Measured with `make bench CASE=features` on: a machine.
+        "]]
+        .assert_eq(&render_features(&results));
+    }
 
     #[test]
     fn a_missed_bound_is_marked() {

@@ -7,6 +7,8 @@
 //	load NAME CONNECTIONS MILLIS         number of cycles, each on a fresh key
 //	handover NAME NAME MILLIS            number of hand-overs, and their median µs
 //	contend NAME PODS HOLD MILLIS        grants to NAME-0, NAME-1, …, seconds, longest wait in ms
+//	connect KIND ADDRESS                 selects the client of `time`
+//	time OPERATION [KEY…] [ARGUMENT]     µs of one call, and 0 if it was refused or skipped, or else 1
 //
 // THINK and HOLD are the µs before each acquire and before each release. Neither is measured.
 package main
@@ -23,6 +25,7 @@ import (
 
 func main() {
 	clients := map[string]client{}
+	var perform performer
 	for lines := bufio.NewScanner(os.Stdin); lines.Scan(); {
 		var results []any
 		switch words := strings.Fields(lines.Text()); words[0] {
@@ -41,6 +44,10 @@ func main() {
 				pods = append(pods, clients[fmt.Sprintf("%s-%d", words[1], pod)])
 			}
 			results = contend(pods, micros(words[3]), millis(words[4]))
+		case "connect":
+			perform = connect(words[1], words[2])
+		case "time":
+			results = timeCall(perform, words[1], words[2:])
 		default:
 			log.Fatal("no such command: ", words[0])
 		}

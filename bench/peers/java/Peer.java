@@ -21,7 +21,7 @@ import org.redisson.config.Config;
 
 /**
  * Runs and times the cycles of several lock clients for Java in one process. It has the commands
- * {@code open}, {@code cycles} and {@code contend} of the Go program next to it.
+ * of the Go program next to it, except for {@code load} and {@code handover}.
  */
 final class Peer {
   /** Acquires a key, and returns what releases it. */
@@ -40,11 +40,18 @@ final class Peer {
     });
 
     var clients = new HashMap<String, Client>();
+    Features features = null;
     for (var lines = new Scanner(System.in); lines.hasNextLine(); ) {
       String[] words = lines.nextLine().split(" ");
       if (words[0].equals("open")) {
         clients.put(words[1], open(words[2], words[3]));
         System.out.println("done");
+      } else if (words[0].equals("connect")) {
+        features = new Features(words[2]);
+        System.out.println("done");
+      } else if (words[0].equals("time")) {
+        List<String> arguments = List.of(words).subList(2, words.length);
+        System.out.println("done " + features.time(words[1], arguments));
       } else if (words[0].equals("contend")) {
         var pods = new ArrayList<Client>();
         for (int pod = 0; pod < Integer.parseInt(words[2]); pod++) {

@@ -1,5 +1,6 @@
 // Runs and times the cycles of Pawl's TypeScript client and of redlock in one process. It has the
-// commands `open` and `cycles` of the Go program next to it, with fresh keys only.
+// commands `open`, `cycles`, `connect` and `time` of the Go program next to it. Cycles always have
+// fresh keys.
 //
 // Its argument is the path of the compiled client.
 
@@ -20,6 +21,23 @@ const KINDS = {
     return (key) => redlock.acquire([key], 10_000);
   },
 };
+
+/** Each operation of `time` resolves to false if it was refused or skipped. */
+const OPERATIONS = {
+  lock: (locks, ...keys) => release(locks.lock(keys)),
+  try: (locks, key) => release(locks.tryLock(key)),
+  shared: (locks, key) => release(locks.lock(key, { shared: true })),
+  permit: (locks, key, count) => release(locks.lock(key, { permits: Number(count) })),
+  once: async (locks, key, occurrence) => (await locks.once(key, () => {}, { occurrence })).ran,
+  lead: (locks, key) => locks.lead(key, () => true),
+  inspect: async (locks, key) => (await locks.holder(key)) !== null,
+};
+
+async function release(pending) {
+  const lease = await pending;
+  await lease?.release();
+  return lease !== null;
+}
 
 let lastKey = 0;
 
@@ -59,11 +77,19 @@ function median(values) {
 }
 
 const clients = new Map();
+let connected;
 for await (const line of createInterface({ input: process.stdin })) {
   const [command, name, ...words] = line.split(" ");
   if (command === "open") {
     clients.set(name, KINDS[words[0]](words[1]));
     console.log("done");
+  } else if (command === "connect") {
+    connected = new Client({ url: `http://${words[0]}` });
+    console.log("done");
+  } else if (command === "time") {
+    const start = performance.now();
+    const hasSucceeded = await OPERATIONS[name](connected, ...words);
+    console.log(`done ${1000 * (performance.now() - start)} ${Number(hasSucceeded)}`);
   } else {
     console.log("done", ...(await cycles(clients.get(name), ...words.map(Number))));
   }

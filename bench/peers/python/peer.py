@@ -1,6 +1,7 @@
 """Runs and times the cycles of Pawl's Python client and of redis-py in one process.
 
-It has the commands `open` and `cycles` of the Go program next to it, with fresh keys only.
+It has the commands `open`, `cycles`, `connect` and `time` of the Go program next to it. Cycles
+always have fresh keys.
 """
 
 import itertools
@@ -42,6 +43,34 @@ def cycles(lock, count, think_us, hold_us):
     return [1e6 * statistics.median(column) for column in zip(*times, strict=True)]
 
 
+def perform(locks: pawl.Client, call: list[str]) -> bool:
+    """Makes one call, and returns false if it was refused or skipped."""
+    match call:
+        case ["lock", *keys]:
+            return release(locks.lock(keys if len(keys) > 1 else keys[0]))
+        case ["try", key]:
+            return release(locks.try_lock(key))
+        case ["shared", key]:
+            return release(locks.lock(key, shared=True))
+        case ["permit", key, count]:
+            return release(locks.lock(key, permits=int(count)))
+        case ["once", key, occurrence]:
+            return locks.once(key, lambda _: None, occurrence=occurrence).ran
+        case ["lead", key]:
+            locks.lead(key, lambda _: None)
+            return True
+        case ["inspect", key]:
+            return locks.holder(key) is not None
+        case _:
+            sys.exit(f"no such call: {call}")
+
+
+def release(lease: pawl.Lease | None) -> bool:
+    if lease:
+        lease.release()
+    return lease is not None
+
+
 def main():
     kinds = {"pawl": open_pawl, "redis-py": open_redis_py}
     clients = {}
@@ -53,6 +82,13 @@ def main():
                 print("done", flush=True)
             case ["cycles", name, *numbers]:
                 print("done", *cycles(clients[name], *map(int, numbers)), flush=True)
+            case ["connect", "pawl", address]:
+                locks = pawl.Client(f"http://{address}")
+                print("done", flush=True)
+            case ["time", *call]:
+                start = time.perf_counter()
+                has_succeeded = perform(locks, call)
+                print("done", 1e6 * (time.perf_counter() - start), int(has_succeeded), flush=True)
             case _:
                 sys.exit(f"no such command: {line}")
 
