@@ -438,8 +438,9 @@ paths:
       tags: [leases]
       summary: Break the lease of a hung holder
       description: |
-        Must be sent to the holder's sidecar. The key stays closed until the last expiry that the holder was sent, or
-        until it releases the lease, and then for `lease.lockDelay`.
+        Can be sent to any sidecar of the policy. If another one has the lease, the call waits up to a ttl for its
+        response. The key stays closed until the last expiry that the holder was sent, or until it releases the lease,
+        and then for `lease.lockDelay`.
       requestBody:
         required: true
         content:
@@ -455,10 +456,12 @@ paths:
                 $ref: "#/components/schemas/BrokenLease"
         "400": { $ref: "#/components/responses/BadRequest" }
         "401": { $ref: "#/components/responses/Unauthorized" }
+        "403": { $ref: "#/components/responses/Forbidden" }
         "404": { $ref: "#/components/responses/NothingToBreak" }
         "409": { $ref: "#/components/responses/OtherLease" }
         "415": { $ref: "#/components/responses/MediaType" }
         "422": { $ref: "#/components/responses/Unprocessable" }
+        "504": { $ref: "#/components/responses/HolderNoAnswer" }
         "4XX": { $ref: "#/components/responses/Refused" }
         "5XX": { $ref: "#/components/responses/Refused" }
 
@@ -1035,6 +1038,17 @@ components:
             agoMs: { $ref: "#/components/schemas/Millis" }
             owner: { $ref: "#/components/schemas/Owner" }
             fencingToken: { $ref: "#/components/schemas/FencingToken" }
+        leases:
+          description: The oldest leases that the holder's sidecar has instead of the one to break.
+          type: array
+          items:
+            type: object
+            additionalProperties: true
+            required: [owner, fencingToken, heldForMs]
+            properties:
+              owner: { $ref: "#/components/schemas/Owner" }
+              fencingToken: { $ref: "#/components/schemas/FencingToken" }
+              heldForMs: { $ref: "#/components/schemas/Millis" }
         limit: { type: integer, minimum: 0 }
         policies: { type: array, items: { $ref: "#/components/schemas/PolicyName" } }
         hint: { description: Advice for people who write the request by hand., type: string }
@@ -1081,6 +1095,7 @@ components:
         - lost_while_acquiring
         - policy_not_ready
         - draining
+        - holder_no_answer
 
   headers:
     RetryAfter:
@@ -1108,10 +1123,13 @@ components:
       description: "`unknown_lease`: rely on the lease until the last expiry that you received, then acquire again."
       content: { application/problem+json: { schema: { $ref: "#/components/schemas/Problem" } } }
     NothingToBreak:
-      description: "`no_lease`, `unknown_policy`, `ambiguous_policy`"
+      description: "`no_lease`, with the `reason` `released` or `expired` if the holder lost the key while the call waited; `unknown_policy`, `ambiguous_policy`"
       content: { application/problem+json: { schema: { $ref: "#/components/schemas/Problem" } } }
     OtherLease:
-      description: "`other_lease`"
+      description: "`other_lease`, with `leases` if another sidecar has reported them"
+      content: { application/problem+json: { schema: { $ref: "#/components/schemas/Problem" } } }
+    HolderNoAnswer:
+      description: "`holder_no_answer`"
       content: { application/problem+json: { schema: { $ref: "#/components/schemas/Problem" } } }
     Done:
       description: "`already_done`, with `done`"

@@ -33,6 +33,7 @@ use pawl_lock::{
         CallOutcome, ErrorCategory, EventHandler, Finding, KeyInspection, KeyPage, ReleaseRequest,
         ReleaseResponse, RenewRequest, RenewResponse, SafetyClass, status_reasons,
     },
+    breaks::{BreakWrite, BreakableHold},
     mark::{Mark, MarkRequest, MarkResponse},
     record::{
         CapacityError, HeartbeatQuery, RecordCodec as _, RecordParseError, RecordUpdate,
@@ -49,6 +50,7 @@ use local::{DecisionContext, LocalState, OverdueClaim, RecordSnapshot, UpdateDec
 use server_clock::ServerClock;
 use store::{ConditionalWrite, RecordName, Store, StoredRecord, WriteResult};
 
+mod breaks;
 pub(super) mod floor;
 mod list;
 mod local;
@@ -502,6 +504,14 @@ impl<S: Store> Backend for CasBackend<S> {
 
     async fn change_mark(&self, request: &MarkRequest) -> Result<MarkResponse, BackendError> {
         self.change_record_mark(request).await
+    }
+
+    async fn read_breaks(&self, key: &Key) -> Result<Vec<BreakableHold>, BackendError> {
+        self.read_record_breaks(key).await
+    }
+
+    async fn write_break(&self, write: &BreakWrite) -> Result<(), BackendError> {
+        self.write_record_break(write).await
     }
 
     fn check_wall_clocks(&self) -> Result<(), BackendError> {

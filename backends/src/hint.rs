@@ -4,6 +4,7 @@
 //! * `G <attempt> <sequence> <token> <x|s|-> <age in ms> <key>`: The key was handed over to this
 //!   attempt's queue entry. The mode and age describe the waiter behind it.
 //! * `W <x|s> <age in ms> <key>`: A remote waiter wants the key.
+//! * `B <key>`: The hold of the key has a request to break a lease.
 //!
 //! * `<attempt>` is the attempt's [`HoldId`] in hexadecimal.
 //! * `<sequence>` numbers the acquire calls of an attempt, and identifies the one that last wrote
@@ -12,8 +13,8 @@
 //! * The mode is `x` for exclusive, `s` for shared, or `-` if nobody is waiting.
 //! * The age is how long the waiter has been waiting.
 //!
-//! Other users of the server can send these messages too. A false `T` costs a call, and a false `W`
-//! ends the reuse of a hold. Only `G` can cause a grant (invariant: Mutual exclusion).
+//! Other users of the server can send these messages too. A false `T` or `B` costs a call, and a
+//! false `W` ends the reuse of a hold. Only `G` can cause a grant (invariant: Mutual exclusion).
 
 use std::time::Duration;
 
@@ -23,14 +24,18 @@ use pawl_lock::{
     lease::LockMode,
 };
 
-/// Parses the hints `T` and `W`. Returns `None` for any other message, because other programs may
-/// use the same channel. `decode_key` converts a key from the form in which the backend stores it.
+/// Parses the hints `T`, `W` and `B`. Returns `None` for any other message, because other programs
+/// may use the same channel. `decode_key` converts a key from the form in which the backend stores
+/// it.
 pub(super) fn parse(message: &[u8], decode_key: fn(&str) -> Option<Key>) -> Option<BackendEvent> {
     let message = std::str::from_utf8(message).ok()?;
     let (kind, rest) = message.split_once(' ')?;
 
     match kind {
         "T" => Some(BackendEvent::MayBeFree {
+            key: decode_key(rest)?,
+        }),
+        "B" => Some(BackendEvent::BreakRequested {
             key: decode_key(rest)?,
         }),
         "W" => {

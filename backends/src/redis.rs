@@ -55,10 +55,10 @@ use pawl_lock::{
         BackendProfile, CallOutcome, ErrorCategory, EventHandler, Finding, KeyInspection, KeyPage,
         ReleaseRequest, ReleaseResponse, RenewRequest, RenewResponse,
     },
+    breaks::{BreakWrite, BreakableHold},
     lease::LockMode,
     mark::{Mark, MarkRequest, MarkResponse},
 };
-use tokio::time::Instant;
 
 use super::{
     Scope, hint,
@@ -75,8 +75,10 @@ use connection::{
 use recovery::RecoveryPause;
 use renewals::RenewalBatcher;
 use repeated::RepeatedAttempts;
+use replicas::ReplicaConfirmation;
 use visits::AddressVisits;
 
+mod breaks;
 pub(super) mod calls;
 mod cluster;
 mod config;
@@ -87,6 +89,7 @@ pub mod health;
 mod recovery;
 mod renewals;
 mod repeated;
+mod replicas;
 pub mod reply;
 mod scan;
 pub mod scripts;
@@ -110,38 +113,6 @@ pub struct RedisBackend {
     repeated_attempts: RepeatedAttempts,
     sink: Arc<EventSink>,
     visits: AddressVisits,
-}
-
-/// How many replicas must confirm a grant or renewal, and how long they may take.
-#[derive(Clone, Copy, Debug)]
-struct ReplicaConfirmation {
-    replicas: u32,
-    timeout: Duration,
-}
-
-impl ReplicaConfirmation {
-    /// Waits for the replicas, for the configured timeout but at most about a quarter of `ttl`.
-    /// Returns whether enough of them have received all writes that have completed on the
-    /// connection.
-    async fn wait_for_replicas(
-        self,
-        connection: &Arc<RedisConnection>,
-        ttl: Duration,
-    ) -> Result<bool, BackendError> {
-        if self.replicas == 0 {
-            return Ok(true);
-        }
-
-        let give_up_at = Instant::now() + self.timeout.min(ttl / 4);
-        loop {
-            let confirmed = connection.is_replicated(self.replicas).await;
-            // The preceding write has taken effect, even if `WAIT` itself was not applied.
-            let confirmed = confirmed.map_err(|error| error.with_outcome(CallOutcome::Unknown))?;
-            if confirmed || Instant::now() >= give_up_at {
-                return Ok(confirmed);
-            }
-        }
-    }
 }
 
 impl RedisBackend {
@@ -211,7 +182,8 @@ impl RedisBackend {
 
         let grant_manager =
             must_confirm.then(|| RedisConnectionManager::new(endpoint.clone(), None));
-        let scripts = ScriptClient::new(&scope, sidecar_id, config.keep_tokens, role);
+        let scripts = ScriptClient::new(&scope, sidecar_id, config.keep_tokens, role)
+            .with_events(Arc::clone(&sink));
         let scripts = Arc::new(scripts.with_recovery_pause(config.recovery_pause));
         let recovery = Arc::new(RecoveryPause::new(&config, Arc::clone(&scripts), member));
         let manager = RedisConnectionManager::new(endpoint, Some(subscription));
@@ -552,6 +524,14 @@ impl Backend for RedisBackend {
             Ok(response)
         });
         Ok(call.await?.response)
+    }
+
+    async fn read_breaks(&self, key: &Key) -> Result<Vec<BreakableHold>, BackendError> {
+        self.read_break_notes(key).await
+    }
+
+    async fn write_break(&self, write: &BreakWrite) -> Result<(), BackendError> {
+        self.write_break_note(write).await
     }
 
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {

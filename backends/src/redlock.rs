@@ -42,6 +42,7 @@ use pawl_lock::{
         BackendProfile, EventHandler, Finding, KeyInspection, KeyPage, ReleaseRequest,
         ReleaseResponse, RenewRequest, RenewResponse,
     },
+    breaks::{BreakWrite, BreakableHold},
     mark::{Mark, MarkRequest, MarkResponse},
     quorum::Quorum,
 };
@@ -60,6 +61,7 @@ use node::QuorumNode;
 use nodes::NodeSet;
 
 mod attempt;
+mod breaks;
 mod config;
 mod holds;
 mod list;
@@ -125,7 +127,8 @@ impl RedlockBackend {
             sidecar_id,
             config.keep_tokens,
             ServerRole::RedlockNode,
-        );
+        )
+        .with_events(Arc::clone(&sink));
         Ok(Self {
             nodes: Arc::new(NodeSet::new(config, quorum, scripts, clock, nodes)),
             sink,
@@ -207,6 +210,16 @@ impl Backend for RedlockBackend {
     async fn change_mark(&self, request: &MarkRequest) -> Result<MarkResponse, BackendError> {
         self.nodes.ensure_connected().await;
         marks::change(&self.nodes, request).await
+    }
+
+    async fn read_breaks(&self, key: &Key) -> Result<Vec<BreakableHold>, BackendError> {
+        self.nodes.ensure_connected().await;
+        breaks::read(&self.nodes, key).await
+    }
+
+    async fn write_break(&self, write: &BreakWrite) -> Result<(), BackendError> {
+        self.nodes.ensure_connected().await;
+        breaks::write(&self.nodes, write).await
     }
 
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {

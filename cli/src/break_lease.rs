@@ -1,11 +1,16 @@
 //! `pawl break`, which ends the lease of a holder that hangs.
 
-use std::io::{self, IsTerminal as _};
+use std::{
+    io::{self, IsTerminal as _},
+    thread,
+    time::Duration,
+};
 
-use pawl_lock::Key;
+use pawl_lock::{Instant, Key};
 use serde_json::{Value, json};
 
 use crate::{
+    clock,
     error::CliError,
     print_stderr, print_stdout,
     show::{
@@ -18,6 +23,12 @@ use crate::{
 const WARNING: &str = "only `pawl run` kills its work when its lease is broken. Any other owner \
                        may keep working while the next holder has the key, until its fencing token \
                        is rejected";
+
+/// How long after the look at another sidecar's lease the request is sent, at the earliest.
+///
+/// A response is read up to 100 ms after it was stored, so its leases appear that much younger than
+/// they are. With this delay, one that was granted before the look is still older than the request.
+const AGE_TOLERANCE: Duration = Duration::from_millis(250);
 
 /// The options of `pawl break`.
 #[derive(Debug, clap::Args)]
@@ -45,45 +56,166 @@ pub(crate) struct BreakArgs {
     pub(crate) key: Key,
 }
 
-/// Executes `pawl break`. The request carries the token of the lease that the user was shown, so it
-/// cannot hit a later holder.
+/// Executes `pawl break`. Each request carries the token of one lease, so it cannot hit a later
+/// holder.
 pub(crate) fn break_lease(BreakOptions { args, sidecar }: &BreakOptions) -> Result<(), CliError> {
-    let sidecar = SidecarClient::for_running_sidecar(sidecar)?;
-    let path = sidecar.key_path("locks", &args.key);
-    let state = sidecar.with_retries(|| sidecar.get(&path, RESPONSE_TIMEOUT))?;
-    if is_free(&state) {
-        let permits = describe_other_permits(&sidecar, &args.key);
-        if !permits.is_empty() {
-            let permits = permits.join("\n  ");
-            let message = format!("to break a permit, specify the permit's key:\n  {permits}");
-            return Err(CliError::Failed(message));
-        }
-    }
-    if state["local"] != true {
-        let remedy = if array_items(&state["holders"]).next().is_some() {
-            "only the holder's own sidecar can break a lease"
-        } else {
-            "if it is held under another policy, specify that with --policy"
-        };
-        let found = describe_key(&state);
-        return Err(CliError::Failed(format!("{found}; {remedy}")));
-    }
+    let sidecar = SidecarClient::new(sidecar)?;
+    sidecar.report_location();
+    let asked_at = clock::now();
+    let state = find_held_key(&sidecar, &args.key)?;
+    let seen_at = clock::now();
 
     let holders: Vec<Value> = array_items(&state["holders"]).cloned().collect();
-    let token_of = |holder: &Value| holder["fencingToken"].as_u64().unwrap_or(0);
-    let holder = args.select(&holders, token_of, describe_holder)?;
-    args.confirm(&describe_holder(holder))?;
+    let is_local = state["local"] == true;
+    let is_shared = state["mode"] == "shared";
+    let holder = match (args.select(&holders, token_of, describe_holder), args.token) {
+        (Ok(holder), _) => holder.clone(),
+        // The backend lists one token for each sidecar, which may have leases with others.
+        (Err(_), Some(token)) if !is_local || is_shared => json!({ "fencingToken": token }),
+        (Err(error), _) => return Err(error),
+    };
+    args.confirm(&describe_holder(&holder))?;
 
-    // This is not retried, because a repetition would find no lease, and hide the success.
-    let body = json!({ "fencingToken": token_of(holder), "reason": args.reason });
-    let path = sidecar.key_path("breaks", &args.key);
-    let response = sidecar.post(&path, &body.to_string(), RESPONSE_TIMEOUT)?;
+    let mut granted_before = None;
+    if !is_local {
+        print_stderr("waiting for the holder's sidecar, which can take up to the lease's ttl");
+        thread::sleep(clock::time_until(seen_at.saturating_add(AGE_TOLERANCE)));
+        // For a shared key, a sidecar that has only just joined may respond too.
+        granted_before = Some(if is_shared { asked_at } else { clock::now() });
+    }
 
-    let key = args.key.as_str();
+    let call = BreakCall {
+        sidecar: &sidecar,
+        args,
+        timeout: response_timeout(&holders),
+        granted_before,
+    };
+    match call.break_shown_lease(&holder) {
+        Ok(response) => print_stdout(describe_break(&args.key, &response, is_shared)),
+        // The lease is gone, as the user wanted.
+        Err(CliError::NotBroken(problem)) if problem["reason"].is_string() => {
+            print_stdout(plain_text(&problem["detail"]))
+        }
+        Err(error) => Err(error),
+    }
+}
+
+/// Returns the state of a key. Fails if no lease holds it.
+fn find_held_key(sidecar: &SidecarClient<'_>, key: &Key) -> Result<Value, CliError> {
+    let path = sidecar.key_path("locks", key);
+    let state = sidecar.with_retries(|| sidecar.get(&path, RESPONSE_TIMEOUT))?;
+    let found = describe_key(&state);
+
+    if is_free(&state) {
+        let permits = describe_other_permits(sidecar, key);
+        return Err(CliError::Failed(if permits.is_empty() {
+            format!("{found}; if it is held under another policy, specify that with --policy")
+        } else {
+            let permits = permits.join("\n  ");
+            format!("to break a permit, specify the permit's key:\n  {permits}")
+        }));
+    }
+
+    let is_only_closed = state["local"] != true
+        && matches!(
+            state["reason"].as_str(),
+            Some("reserved" | "lock_delay" | "min_hold")
+        );
+    if is_only_closed || array_items(&state["holders"]).next().is_none() {
+        return Err(CliError::Failed(format!(
+            "{found}; there is no lease to break"
+        )));
+    }
+    Ok(state)
+}
+
+/// Returns how long to wait for a break, which takes up to a ttl at another sidecar. A holder that
+/// is being renewed has at least a third of its ttl left.
+fn response_timeout(holders: &[Value]) -> Duration {
+    let remaining = holders.iter().map(|it| millis(&it["expiresInMs"])).max();
+    RESPONSE_TIMEOUT.saturating_add(remaining.unwrap_or_default().saturating_mul(3))
+}
+
+/// What the requests of one `pawl break` have in common.
+struct BreakCall<'a> {
+    sidecar: &'a SidecarClient<'a>,
+    args: &'a BreakArgs,
+    timeout: Duration,
+    /// Only a lease from before this instant may stand in for the one that was shown. `None` if
+    /// that one's token is exact.
+    granted_before: Option<Instant>,
+}
+
+impl BreakCall<'_> {
+    /// Breaks the lease that `holder` stands for.
+    ///
+    /// For another sidecar, the user was shown the token of a lease that may since have been
+    /// followed by others. That sidecar then lists its current leases, and the one to break is that
+    /// which is older than the first request.
+    fn break_shown_lease(&self, holder: &Value) -> Result<Value, CliError> {
+        let (problem, granted_before) = match self.send(holder) {
+            Err(CliError::NotBroken(problem))
+                if problem["leases"].is_array()
+                    && let Some(granted_before) = self.granted_before =>
+            {
+                (problem, granted_before)
+            }
+            Err(CliError::NotBroken(problem))
+                if problem["code"] == "other_lease"
+                    && let Some(token) = self.args.token =>
+            {
+                return Err(CliError::Failed(format!("no lease has token {token}")));
+            }
+            result => return result,
+        };
+        let waited = clock::now().saturating_since(granted_before);
+
+        let leases: Vec<Value> = array_items(&problem["leases"]).cloned().collect();
+        let lease = self.args.select(&leases, token_of, describe_holder)?;
+        if !is_older_than(lease, waited) {
+            return Err(CliError::Failed(format!(
+                "broke no lease: {} is now held by {}, which may have been granted after the \
+                 request; to break that lease, add --token {}",
+                self.args.key.as_str(),
+                describe_holder(lease),
+                token_of(lease)
+            )));
+        }
+
+        // The backend learns of a new owner only with a renewal.
+        if lease["owner"] != holder["owner"] {
+            self.args.confirm(&describe_holder(lease))?;
+        }
+        self.send(lease)
+    }
+
+    /// This is not retried, because a repetition would find no lease, and hide the success.
+    fn send(&self, lease: &Value) -> Result<Value, CliError> {
+        let path = self.sidecar.key_path("breaks", &self.args.key);
+        let body = json!({ "fencingToken": token_of(lease), "reason": self.args.reason });
+        self.sidecar.post(&path, &body.to_string(), self.timeout)
+    }
+}
+
+/// Returns whether another sidecar's lease is certainly older than `waited`. This compares two
+/// durations, and allows for clocks whose rates differ by 1 %.
+fn is_older_than(lease: &Value, waited: Duration) -> bool {
+    let age = millis(&lease["heldForMs"]);
+    age.saturating_sub(age / 100) > waited
+}
+
+fn describe_break(key: &Key, response: &Value, is_shared: bool) -> String {
+    let key = key.as_str();
     let seconds = response["freeInMs"].as_u64().unwrap_or(0).div_ceil(1_000);
-    print_stdout(format_args!(
-        "broke the lease; {key} stays locked for {seconds}s, or less if its owner releases it"
-    ))
+    let others = if is_shared {
+        ", and for as long as it has other shared leases"
+    } else {
+        ""
+    };
+    format!(
+        "broke the lease; {key} stays locked for {seconds}s, or less if its owner releases \
+         it{others}"
+    )
 }
 
 impl BreakArgs {
@@ -137,9 +269,24 @@ impl BreakArgs {
     }
 }
 
+/// Describes a holder, of which only the token may be known.
 fn describe_holder(holder: &Value) -> String {
+    let token = token_of(holder);
+    if holder["owner"].is_null() {
+        return format!("a lease with token {token}, if there is one");
+    }
+
     let owner = holder_name(holder);
-    let [mode, token] = ["mode", "fencingToken"].map(|field| plain_text(&holder[field]));
+    let mode = holder["mode"].as_str().map(|mode| format!(" ({mode})"));
+    let mode = mode.unwrap_or_default();
     let age = format_age(&holder["heldForMs"]).unwrap_or_default();
-    format!("{owner} ({mode}) for {age}, with token {token}")
+    format!("{owner}{mode} for {age}, with token {token}")
+}
+
+fn token_of(holder: &Value) -> u64 {
+    holder["fencingToken"].as_u64().unwrap_or(0)
+}
+
+fn millis(value: &Value) -> Duration {
+    Duration::from_millis(value.as_u64().unwrap_or(0))
 }

@@ -60,6 +60,9 @@ pub(crate) enum CliError {
     /// No lease was broken, no mark was forgotten, or the plugin did not reach every pod.
     #[error("{0}")]
     Failed(String),
+    /// The sidecar has broken no lease. Holds its problem document.
+    #[error("{}", plain_text(&.0["detail"]))]
+    NotBroken(Value),
     #[error("the command succeeded, but was not marked as done, and may run again: {0}")]
     NotMarked(String),
     #[error("stopped the command to stay within --max-hold {}", duration::format(*.0))]
@@ -123,7 +126,7 @@ impl CliError {
             Self::Lost(_) | Self::LostKey { .. } | Self::LeaseEnded(_) | Self::NotMarked(_) => {
                 EXIT_LOST
             }
-            Self::Failed(_) => EXIT_FAILURE,
+            Self::Failed(_) | Self::NotBroken(_) => EXIT_FAILURE,
             Self::MaxHold(_) => EXIT_TIMED_OUT,
             Self::Exec { source, .. } if source.kind() == io::ErrorKind::NotFound => EXIT_NOT_FOUND,
             Self::Exec { .. } | Self::System(_) => EXIT_CANNOT_EXECUTE,

@@ -92,14 +92,6 @@ pub(crate) struct SidecarOptions {
     connect: Duration,
 }
 
-/// Hides `--backend` and `--set` from the help of a subcommand that needs a running sidecar.
-pub(crate) fn hide_private_sidecar_option(option: clap::Arg) -> clap::Arg {
-    match option.get_long() {
-        Some("backend" | "set") => option.hide(true),
-        _ => option,
-    }
-}
-
 /// Returns the value of an environment variable, unless it is empty. One that is not UTF-8 must not
 /// count as unset, because the lock would then be somewhere else.
 pub(crate) fn variable(name: &'static str) -> Option<String> {
@@ -481,8 +473,10 @@ impl<'a> SidecarClient<'a> {
 
         match status {
             401 => CliError::Usage(format!("{detail}; check --token-file (PAWL_TOKEN_FILE)")),
-            404 | 409 if problem["code"] == "no_lease" || problem["code"] == "other_lease" => {
-                CliError::Failed(detail.into())
+            _ if let Some("no_lease" | "other_lease" | "holder_no_answer") =
+                problem["code"].as_str() =>
+            {
+                CliError::NotBroken(problem.clone())
             }
             404 if problem["code"] != "unknown_lease" => {
                 CliError::Usage(format!("{detail}; check --policy (PAWL_POLICY)"))

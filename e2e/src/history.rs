@@ -109,6 +109,8 @@ pub enum HistoryEvent {
     /// reported expiry.
     #[serde(rename = "leave")]
     Leak,
+    /// Somebody other than the worker asks a sidecar to break the lease.
+    BreakRequested,
     /// Somebody other than the worker broke the lease. The worker does not know that yet.
     Broken,
     /// The work of a `once` run has succeeded, so the release that follows asks for a mark.
@@ -199,6 +201,7 @@ impl HistoryEvent {
             } => "fail",
             Self::Unknown => "unknown",
             Self::Leak
+            | Self::BreakRequested
             | Self::Broken
             | Self::RunSucceeded
             | Self::Fault { .. }

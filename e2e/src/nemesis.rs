@@ -47,6 +47,7 @@ pub mod cron;
 mod failover;
 mod harness;
 mod inject;
+mod on_call;
 mod operation;
 mod overload;
 pub mod plan;
@@ -214,6 +215,7 @@ impl Nemesis {
                 number,
                 sidecar,
                 address: self.harness.pods[sidecar].sidecar.api,
+                neighbour: self.harness.pods[(sidecar + 1) % SIDECAR_COUNT].sidecar.api,
                 context: context.clone(),
                 stop: stop.subscribe(),
                 leaked: Vec::new(),

@@ -49,7 +49,6 @@ pub use lease_id::LeaseId;
 pub use lease_info::{KeyGrant, LeaseEvent, LeaseEvents, LeaseInfo};
 pub use operations::{
     apply_policy::{ApplyResult, SWITCH_TIMEOUT},
-    break_lease::BrokenLease,
     handle::{AttachGuard, WaiterHandle},
     list_keys::{HeldKey, HeldKeys},
     owner_liveness::ConnectionGuard,

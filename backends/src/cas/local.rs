@@ -15,6 +15,7 @@ use pawl_kit::clock::Clock;
 use pawl_lock::{
     HoldId, Instant, Key,
     backend::{AcquireRequest, BackendEvent, KeyInspection, RemoteWaiter, RenewRequest},
+    breaks::BreakNote,
     lease::LockMode,
     record::{
         CapacityError, Claim, HeartbeatQuery, LockRecord, RecordCodec as _, RecordObservations,
@@ -280,6 +281,12 @@ impl LocalState {
         let is_attached = state.heartbeats.is_current(claim.heartbeat?, claim.ttl);
 
         (claim.is_held() && is_unchanged && is_attached).then_some(claim.ttl)
+    }
+
+    /// Returns the break note that a hold has in the cached record.
+    pub(super) fn break_note(&self, key: &Key, hold: HoldId) -> Option<BreakNote> {
+        let state = self.state();
+        state.cache.get(key)?.record.claim(hold)?.break_note()
     }
 
     /// Returns whether the record is cached and was received from the server at or after `since`.

@@ -6,7 +6,7 @@ use std::{sync::Arc, time::Duration};
 
 use pawl_lock::{
     BackendError, Instant,
-    backend::{RenewRequest, RenewResponse},
+    backend::{BackendEvent, RenewRequest, RenewResponse},
     record::{RecordCodec as _, heartbeat::HeartbeatRecord},
 };
 
@@ -19,10 +19,23 @@ use super::{
 const MAX_BEATS_PER_TTL: u32 = 10;
 
 impl<S: Store> CasBackend<S> {
+    /// Extends a hold, and reports a request to break one of its leases, which a watch may have
+    /// missed.
     pub(super) async fn renew_claim(
         &self,
         request: &RenewRequest,
     ) -> Result<RenewResponse, BackendError> {
+        let response = self.extend_claim(request).await?;
+
+        let note = self.local.break_note(&request.key, request.hold);
+        if note.is_some_and(|note| note.is_request()) {
+            let key = request.key.clone();
+            self.local.sink.send(BackendEvent::BreakRequested { key });
+        }
+        Ok(response)
+    }
+
+    async fn extend_claim(&self, request: &RenewRequest) -> Result<RenewResponse, BackendError> {
         let key = &request.key;
         let hold = request.hold;
         let ttl = request.ttl.as_duration();
@@ -71,10 +84,14 @@ impl<S: Store> CasBackend<S> {
     /// Reads the record if it has not been received from the server for three fifths of the ttl,
     /// because somebody may have deleted it without the watch noticing. With a reliable watch, any
     /// cached record is recent enough.
+    ///
+    /// A hold with a break note is read for each renewal, because a second request often follows.
     async fn refresh_if_stale(&self, request: &RenewRequest) -> Result<(), BackendError> {
         let name = RecordName::Lock(request.key.clone());
         let since = if self.store.has_reliable_watch(&name) {
             Instant::default()
+        } else if self.local.break_note(&request.key, request.hold).is_some() {
+            self.now()
         } else {
             self.now().saturating_sub(request.ttl.as_duration() / 5 * 3)
         };

@@ -44,6 +44,8 @@ struct TrackedHold {
     may_have_heartbeat: bool,
     /// The hold's heartbeat and owner, as confirmed by the last renewal of its row.
     confirmed_heartbeat: Option<(HeartbeatRowId, Owner)>,
+    /// Whether the next renewal must read the row, even if a beat would extend the hold.
+    needs_row_renewal: bool,
 }
 
 /// The key and mode of an advisory lock that mirrors a hold in `pg_locks`.
@@ -125,6 +127,14 @@ impl OwnHolds {
         let hold = holds.insert_or_extend(request.hold, &request.key, request.mode, now, ttl);
         hold.may_have_heartbeat = request.mode == LockMode::Exclusive;
         hold.confirmed_heartbeat = heartbeat.map(|heartbeat| (heartbeat, request.owner.clone()));
+        hold.needs_row_renewal = false;
+    }
+
+    /// Makes the hold's next renewal read its row.
+    pub(super) fn require_row_renewal(&self, hold: HoldId) {
+        if let Some(hold) = self.table.lock().by_id.get_mut(&hold) {
+            hold.needs_row_renewal = true;
+        }
     }
 
     /// Records that a renewal found the hold expired or missing.
@@ -204,6 +214,7 @@ impl HoldTable {
             may_reuse: false,
             may_have_heartbeat: false,
             confirmed_heartbeat: None,
+            needs_row_renewal: false,
         });
         hold.extend(ttl, now);
 
@@ -213,12 +224,14 @@ impl HoldTable {
 }
 
 impl TrackedHold {
-    /// Returns whether the hold's row is known to have this heartbeat and this owner.
+    /// Returns whether the hold's row is known to have this heartbeat and this owner, and need not
+    /// be read.
     fn is_attached(&self, heartbeat: HeartbeatRowId, owner: &Owner) -> bool {
-        matches!(
-            &self.confirmed_heartbeat,
-            Some((id, confirmed_owner)) if *id == heartbeat && confirmed_owner == owner
-        )
+        !self.needs_row_renewal
+            && matches!(
+                &self.confirmed_heartbeat,
+                Some((id, confirmed_owner)) if *id == heartbeat && confirmed_owner == owner
+            )
     }
 
     fn extend(&mut self, ttl: Duration, now: Instant) {

@@ -1,12 +1,16 @@
 //! Translates each backend call into one script invocation.
 
-use std::{fmt::Display, sync::OnceLock, time::Duration};
+use std::{
+    fmt::Display,
+    sync::{Arc, OnceLock},
+    time::Duration,
+};
 
 use pawl_lock::{
     BackendError, BackendToken, HoldId, Instant, Key, Occurrence, Owner, Ttl,
     backend::{
-        AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, KeyInspection,
-        ReleaseRequest, ReleaseResponse, RenewRequest, RenewResponse, Vacancy,
+        AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendEvent,
+        KeyInspection, ReleaseRequest, ReleaseResponse, RenewRequest, RenewResponse, Vacancy,
     },
     lease::{LockMode, QueueOrder},
     mark::{MAX_OCCURRENCES, Mark, MarkChange, MarkRequest, MarkResponse, OccurrenceDigest},
@@ -24,7 +28,7 @@ use super::{
         RELEASE, RELEASE_WITH_MIN_HOLD, RENEW, REPAIR, Script, UNDO_GRANT,
     },
 };
-use crate::Scope;
+use crate::{Scope, sink::EventSink};
 
 // The suffixes of a lock's Redis keys.
 const HEAD_SUFFIX: &str = "";
@@ -60,6 +64,8 @@ pub(crate) struct ScriptClient {
     role: ServerRole,
     /// Whether scripts grant only with the consent of the recovery record.
     has_recovery_pause: bool,
+    /// Receives the requests to break a lease that renewals find.
+    events: Arc<EventSink>,
 }
 
 /// How a server takes part in granting locks.
@@ -114,7 +120,13 @@ impl ScriptClient {
             keep_tokens_millis: millis(keep_tokens),
             role,
             has_recovery_pause: false,
+            events: Arc::default(),
         }
+    }
+
+    /// Sets where the events from the scripts' replies go.
+    pub(crate) fn with_events(self, events: Arc<EventSink>) -> Self {
+        Self { events, ..self }
     }
 
     /// Sets whether scripts keep the [recovery pause](super::recovery).
@@ -160,7 +172,7 @@ impl ScriptClient {
 
     /// Starts an invocation with the Redis keys of the given locks and of the floors, and with
     /// `keep_tokens`, which is the first argument of all lock scripts.
-    fn invocation(&self, script: &'static Script, keys: &[&str]) -> ScriptInvocation {
+    pub(super) fn invocation(&self, script: &'static Script, keys: &[&str]) -> ScriptInvocation {
         let mut invocation = self.declare_keys(script, keys, None);
         invocation.arg(self.keep_tokens_millis);
         invocation
@@ -330,7 +342,14 @@ impl ScriptClient {
         }
 
         let value = connection.invoke(&script).await?;
-        reply::decode(&value, |text| reply::parse_renewals(text, requests.len()))
+        reply::decode(&value, |text| {
+            let flags = requests.iter().zip(reply::parse_break_flags(text));
+            for (request, _) in flags.filter(|(_, has_break_request)| *has_break_request) {
+                let key = request.key.clone();
+                self.events.send(BackendEvent::BreakRequested { key });
+            }
+            reply::parse_renewals(text, requests.len())
+        })
     }
 
     /// Releases a hold, without trying [`ReleaseRequest::next`].

@@ -38,6 +38,7 @@ use pawl_lock::{
         CallOutcome, ErrorCategory, EventHandler, Finding, KeyInspection, KeyPage, ReleaseRequest,
         ReleaseResponse, RenewRequest, RenewResponse,
     },
+    breaks::{BreakWrite, BreakableHold},
     mark::{Mark, MarkRequest, MarkResponse},
 };
 use tokio::{
@@ -446,6 +447,18 @@ impl Backend for RedisClusterBackend {
     async fn change_mark(&self, request: &MarkRequest) -> Result<MarkResponse, BackendError> {
         self.call_owner(&request.key, move |node| async move {
             node.change_mark(request).await
+        })
+        .await
+    }
+
+    async fn read_breaks(&self, key: &Key) -> Result<Vec<BreakableHold>, BackendError> {
+        self.call_owner(key, move |node| async move { node.read_breaks(key).await })
+            .await
+    }
+
+    async fn write_break(&self, write: &BreakWrite) -> Result<(), BackendError> {
+        self.call_owner(&write.key, move |node| async move {
+            node.write_break(write).await
         })
         .await
     }

@@ -12,6 +12,7 @@ use pawl_lock::{
         AbandonResponse, AcquireResponse, BusyInfo, BusyReason, CallOutcome, ErrorCategory,
         HoldGrant, Holder, KeyInspection, ReleaseResponse, RemoteWaiter, RenewResponse,
     },
+    breaks::BreakableHold,
     lease::LockMode,
     mark::{LastSuccess, Mark, MarkResponse},
     name::percent,
@@ -147,7 +148,7 @@ fn parse_busy(text: &str) -> Option<BusyInfo> {
 /// `None`.
 pub fn parse_renewals(text: &str, expected_count: usize) -> Option<Vec<Option<RenewResponse>>> {
     let responses = text.lines().map(|line| match split_fields(line) {
-        ["extended", token, waiter] => Some(Some(RenewResponse::Extended {
+        ["extended" | "break", token, waiter] => Some(Some(RenewResponse::Extended {
             token: parse_token(token),
             remote_waiter: parse_waiter(waiter),
             valid_for: None,
@@ -159,6 +160,27 @@ pub fn parse_renewals(text: &str, expected_count: usize) -> Option<Vec<Option<Re
 
     let responses: Vec<_> = responses.collect::<Option<_>>()?;
     (responses.len() == expected_count).then_some(responses)
+}
+
+/// Returns for each renewal in a reply whether its hold has a request to break a lease.
+pub(super) fn parse_break_flags(text: &str) -> impl Iterator<Item = bool> {
+    text.lines().map(|line| line.starts_with("break "))
+}
+
+/// Parses one line `ID MODE TOKEN EXPIRES_IN [NOTE]` for each hold.
+pub fn parse_breaks(text: &str) -> Option<Vec<BreakableHold>> {
+    let parse_hold = |line| {
+        let [id, mode, token, expires_in, note] = split_fields(line);
+        Some(BreakableHold {
+            // What remains of a released hold has the id "0", which is too short to parse.
+            id: id.parse().ok(),
+            mode: parse_mode(mode)?,
+            token: parse_token(token)?,
+            expires_in: parse_millis(expires_in)?,
+            note: note.parse().ok(),
+        })
+    };
+    text.lines().map(parse_hold).collect()
 }
 
 /// Parses the reply to a release. With `has_next`, it must include the reply to the next attempt.

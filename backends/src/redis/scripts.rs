@@ -73,6 +73,7 @@ pub static RENEW: LazyLock<Script> = script!(
     include_str!("scripts/prelude.lua"),
     include_str!("scripts/clock.lua"),
     include_str!("scripts/common.lua"),
+    include_str!("scripts/break_note.lua"),
     include_str!("scripts/renew.lua")
 );
 
@@ -162,6 +163,26 @@ pub static SCAN: LazyLock<Script> = script!(
     "local call = redis.call\n",
     include_str!("scripts/clock.lua"),
     include_str!("scripts/scan.lua")
+);
+
+/// Lists a key's holds with their break notes. Like [`READ_MARK`], it must not run on a replica.
+pub static READ_BREAKS: LazyLock<Script> = script!(
+    "#!lua flags=allow-oom\n",
+    include_str!("scripts/prelude.lua"),
+    include_str!("scripts/clock.lua"),
+    include_str!("scripts/common.lua"),
+    include_str!("scripts/read_breaks.lua")
+);
+
+/// Replaces the break note of a hold.
+pub static WRITE_BREAK: LazyLock<Script> = script!(
+    "#!lua flags=allow-oom\n",
+    include_str!("scripts/prelude.lua"),
+    include_str!("scripts/clock.lua"),
+    include_str!("scripts/common.lua"),
+    include_str!("scripts/queue.lua"),
+    include_str!("scripts/break_note.lua"),
+    include_str!("scripts/write_break.lua")
 );
 
 /// Starts, extends or ends the recovery pause.

@@ -129,7 +129,7 @@ fn only_subcommands_that_accept_backend_suggest_it() {
     for (subcommand, accepts) in [
         ("who k", true),
         ("list", false),
-        ("break k --reason r", false),
+        ("break k --reason r", true),
     ] {
         for (option, code, advice) in [
             ("--connect 0", EXIT_UNAVAILABLE, "or --backend"),

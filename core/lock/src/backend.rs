@@ -36,6 +36,7 @@ pub use list::{KeyPage, ListedKey};
 pub use reason::{BusyReason, Vacancy};
 
 use crate::{
+    breaks::{BreakWrite, BreakableHold},
     lease::{LockMode, QueueOrder},
     mark::{Mark, MarkRequest, MarkResponse},
     name::{HoldId, Key, KeyPrefix, Occurrence, Owner},
@@ -132,6 +133,16 @@ pub trait Backend: Send + Sync + 'static {
     /// If a request that added an occurrence is repeated after its hold has ended, the response is
     /// still [`MarkResponse::Applied`] as long as that run is the mark's newest.
     async fn change_mark(&self, request: &MarkRequest) -> Result<MarkResponse, BackendError>;
+
+    /// Returns the key's holds with their [break notes](crate::breaks). This writes nothing.
+    async fn read_breaks(&self, key: &Key) -> Result<Vec<BreakableHold>, BackendError>;
+
+    /// Replaces the note of a hold. Does nothing if the hold has ended, or if its note has the same
+    /// revision or a later one. The write neither extends nor shortens the hold.
+    ///
+    /// While the note is a request, the hold's sidecar receives [`BackendEvent::BreakRequested`]:
+    /// at the latest from a renewal within the hold's ttl, and then from each further one.
+    async fn write_break(&self, write: &BreakWrite) -> Result<(), BackendError>;
 
     /// Checks that the clocks by which marks and `minHold` end can be trusted, as of the last call.
     /// The default suits servers that compare these times with their own clock.
@@ -517,6 +528,12 @@ pub enum BackendEvent {
         sequence: u32,
         /// The hold that the attempt now has.
         granted: HoldGrant,
+    },
+    /// A hold of this sidecar may have a request to break a lease. Anybody may have sent this
+    /// hint, so only [`Backend::read_breaks`] can confirm it.
+    BreakRequested {
+        /// The key of the hold.
+        key: Key,
     },
     /// Hints may have been lost, for example because a subscription was interrupted. Every waiting
     /// slot should retry.

@@ -20,6 +20,7 @@
 //! clock.
 
 pub mod backend;
+pub mod breaks;
 pub mod duration;
 pub mod invisible;
 pub mod lease;

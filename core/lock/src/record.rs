@@ -40,6 +40,7 @@ pub use sweep::SweepRecord;
 pub use update::{RecordUpdate, UpdateContext};
 pub use wall_clock::{MAX_CLOCK_DIFFERENCE, WallClockBounds};
 
+mod breaks;
 pub(crate) mod codec;
 mod expiry;
 pub mod heartbeat;
@@ -60,7 +61,8 @@ pub const MAX_CLAIMS: usize = 500;
 /// characters that JSON escapes, or hundreds of shared holds have the longest names and hosts.
 pub const MAX_RECORD_BYTES: usize = 260_000;
 
-/// A record with at most this many claims is never larger than [`MAX_RECORD_BYTES`].
+/// A record with at most this many claims and no break note is never larger than
+/// [`MAX_RECORD_BYTES`].
 const CLAIMS_THAT_ALWAYS_FIT: usize = 280;
 
 /// The number of random low bits in a [`LockRecord::revision`].
@@ -192,6 +194,9 @@ pub struct Claim {
         skip_serializing_if = "codec::is_default"
     )]
     pub min_hold_until_ms: Option<i64>,
+    /// The text of the hold's [break note](crate::breaks). Any process may write it.
+    #[serde(rename = "break", default, skip_serializing_if = "codec::is_default")]
+    break_note: Option<String>,
     #[serde(flatten)]
     additions: Additions,
 }
@@ -303,9 +308,12 @@ impl LockRecord {
     /// Fails if it has too many claims, or is too large.
     pub fn check_capacity(&self) -> Result<(), CapacityError> {
         let claims = self.claims.len();
+        let may_be_large =
+            claims > CLAIMS_THAT_ALWAYS_FIT || self.holds().any(|hold| hold.break_note.is_some());
+
         if claims > MAX_CLAIMS {
             Err(CapacityError::TooManyClaims)
-        } else if claims > CLAIMS_THAT_ALWAYS_FIT && self.encode().len() > MAX_RECORD_BYTES {
+        } else if may_be_large && self.encode().len() > MAX_RECORD_BYTES {
             Err(CapacityError::TooLarge)
         } else {
             Ok(())
@@ -372,6 +380,7 @@ impl Claim {
             vacancy: None,
             heartbeat: None,
             min_hold_until_ms: None,
+            break_note: None,
             additions: Additions::new(),
         }
     }

@@ -1,5 +1,6 @@
 //! The conformance cases, grouped by topic. Each public function is one case.
 
+pub mod breaks;
 pub mod contention;
 pub mod events;
 pub mod exclusion;

@@ -15,6 +15,7 @@ pub use permits::{count_permit_waits, find_unused_permits};
 pub use runs::may_lose_marks;
 pub use violation::Violation;
 
+mod breaks;
 mod intervals;
 mod permits;
 mod runs;
@@ -96,6 +97,7 @@ pub fn find_violations(history: &[HistoryEntry], level: GuaranteeLevel) -> Vec<V
 
     if level >= GuaranteeLevel::Exclusion {
         violations.extend(runs::check_runs(history));
+        violations.extend(breaks::check_breaks(history));
         violations.extend(check_expiries(history));
         violations.extend(check_losses(history, &intervals, &deleted_keys));
         violations.extend(check_try_locks(history));

@@ -204,6 +204,7 @@ impl LockOperation {
                     .unwrap_or(&AcquireMethod::Plain),
                 check: Some(LeaseCheck::Get),
                 hold_time: Duration::from_millis(rng.random_range(3000..6000)),
+                is_broken: rng.random_bool(0.2),
                 max_wait: Duration::from_secs(5),
                 ..try_lock
             },

@@ -85,6 +85,7 @@ impl SteadyWorkload {
                 number,
                 sidecar,
                 address: sidecars[sidecar].api,
+                neighbour: sidecars[(sidecar + 1) % sidecars.len()].api,
                 context: context.clone(),
                 stop: stop.subscribe(),
                 leaked: Vec::new(),

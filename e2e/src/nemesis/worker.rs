@@ -3,6 +3,7 @@
 
 use std::{net::SocketAddr, time::Duration};
 
+use futures::future::OptionFuture;
 use hyper::{Method, StatusCode, body::Bytes};
 use rand::{RngExt as _, rngs::StdRng};
 use serde::Deserialize as _;
@@ -13,6 +14,7 @@ use tokio::{
 };
 
 use super::{
+    on_call::LeaseBreak,
     operation::{
         AcquireMethod, LeaseCheck, LeaseEnding, LockOperation, OCCURRENCE_INTERVAL, ReleaseMethod,
         WorkerRole,
@@ -42,6 +44,8 @@ pub(super) struct Worker {
     pub(super) number: u32,
     pub(super) sidecar: usize,
     pub(super) address: SocketAddr,
+    /// Another sidecar, through which some of the worker's leases are broken.
+    pub(super) neighbour: SocketAddr,
     pub(super) context: RoundContext,
     pub(super) stop: watch::Receiver<bool>,
     /// Leaked leases whose late write is still pending.
@@ -159,26 +163,37 @@ impl Worker {
         };
 
         let mut held = response?;
-        if operation.is_broken {
-            // If the sidecar is paused, the break happens later or not at all.
-            let _ = timeout(CHECK_INTERVAL, self.break_lease(operation, &held)).await;
-        }
-        match held.stream.take() {
-            Some(stream) => self.hold_on_stream(operation, held, stream).await,
-            None => self.hold(operation, held).await,
-        }
+        // If a sidecar is paused, the break happens later or not at all.
+        let breaking = OptionFuture::from(operation.is_broken.then(|| {
+            let request = self
+                .lease_break(operation, &held)
+                .send(self.context.clone());
+            timeout(operation.hold_time + CHECK_INTERVAL, request)
+        }));
+        let holding = async {
+            match held.stream.take() {
+                Some(stream) => self.hold_on_stream(operation, held, stream).await,
+                None => self.hold(operation, held).await,
+            }
+        };
+        let _ = tokio::join!(breaking, holding);
         Some(())
     }
 
-    /// Breaks a lease, as a person on call would. The worker keeps relying on the lease until it
-    /// learns of the loss in its usual way.
-    async fn break_lease(&self, operation: &LockOperation, held: &HeldLease) {
-        let (key, token) = &held.first_grant;
-        let path = format!("/v1/breaks/{}/{key}", operation.policy);
-        let body = format!(r#"{{"fencingToken":{token},"reason":"nemesis"}}"#);
-
-        if let Ok((StatusCode::ACCEPTED, _)) = self.send_request(Method::POST, &path, &body).await {
-            self.record(held.lease, HistoryEvent::Broken);
+    /// Returns the request to break a lease. Two of three go to another sidecar. The worker keeps
+    /// relying on the lease until it learns of the loss in its usual way.
+    fn lease_break(&self, operation: &LockOperation, held: &HeldLease) -> LeaseBreak {
+        let is_local = held.lease.is_multiple_of(3);
+        LeaseBreak {
+            address: if is_local {
+                self.address
+            } else {
+                self.neighbour
+            },
+            policy: operation.policy,
+            grant: held.first_grant.clone(),
+            sidecar: self.sidecar,
+            lease: held.lease,
         }
     }
 

@@ -1,6 +1,7 @@
 //! Tests of the `redis` backend on real servers, mostly with injected faults. Tests that depend on
 //! the deadline of a slot use sidecar processes.
 
+mod breaks;
 mod call_counts;
 mod cluster;
 mod commands;

@@ -1,5 +1,6 @@
 //! Scenarios that run on several servers. Each server's module has the tests that call them.
 
+pub(crate) mod breaks;
 pub(crate) mod clocks;
 pub(crate) mod confined_logins;
 pub(crate) mod cron;
@@ -54,6 +55,17 @@ macro_rules! shared_key_tests {
         async fn idle_sidecars_disconnect() {
             $crate::scenarios::shared_keys::idle_sidecars_disconnect($backend).await;
         }
+    };
+}
+
+/// Defines the tests of `pawl break` from another host.
+macro_rules! break_tests {
+    ($backend:literal) => {
+        scenario_tests!($backend:
+            breaks::a_hung_lease_is_broken_from_another_sidecar,
+            breaks::a_run_is_broken_without_a_running_sidecar,
+            breaks::a_break_waits_until_a_dead_holder_has_expired,
+        );
     };
 }
 

@@ -65,8 +65,8 @@ codes! {
     AmbiguousPolicy = NOT_FOUND "ambiguous_policy" "A policy name is required unless the sidecar has exactly one policy",
     /// The lease does not exist, or it ended too long ago to be remembered.
     UnknownLease = NOT_FOUND "unknown_lease" "The lease was not found: rely on it until the last expiry that you received, then acquire again",
-    /// The request is to break a lease, but this sidecar has no lease on the key.
-    NoLease = NOT_FOUND "no_lease" "This sidecar has no lease on the key",
+    /// The request is to break a lease, but no lease holds the key.
+    NoLease = NOT_FOUND "no_lease" "No lease holds the key",
     /// The path exists, but does not allow this method.
     MethodNotAllowed = METHOD_NOT_ALLOWED "method_not_allowed" "The method is not allowed for this path",
     /// The request took too long to arrive.
@@ -123,4 +123,6 @@ codes! {
     PolicyNotReady = SERVICE_UNAVAILABLE "policy_not_ready" "The policy is not ready",
     /// The sidecar is shutting down.
     Draining = SERVICE_UNAVAILABLE "draining" "The sidecar is shutting down",
+    /// Another sidecar was asked to break a lease, and has not responded.
+    HolderNoAnswer = GATEWAY_TIMEOUT "holder_no_answer" "The holder's sidecar did not react",
 }

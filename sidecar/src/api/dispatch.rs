@@ -106,7 +106,7 @@ fn call_handler(
             ))
         }
         ApiVerb::ListKeys => keys::list(api, policy()?, query::parse(request.query)?),
-        ApiVerb::Break => lock::break_lease(api, &*policy()?, &key()?, request.json()?),
+        ApiVerb::Break => lock::break_lease(api, policy()?, key()?, request.json()?),
         ApiVerb::GetLease => lease::get(api, &lease()?).map(NextStep::Respond),
         ApiVerb::Renew => lease::renew(api, lease()?, request.json()?, idempotency_key()?),
         ApiVerb::Release => {

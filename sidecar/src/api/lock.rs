@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use http::StatusCode;
-use pawl_lock::Key;
+use pawl_lock::{FencingToken, Key, breaks::BrokenLease};
 
 use super::{
     ApiState,
@@ -11,10 +11,11 @@ use super::{
     error::ApiError,
     fields::{BreakBody, ForgetQuery},
     response::Response,
+    route::ApiVerb,
     step::NextStep,
     view,
 };
-use crate::engine::Policy;
+use crate::engine::{EngineError, Policy};
 
 /// The number of holders above which the state of a key counts as a large response.
 const MAX_HOLDERS_OF_SMALL_RESPONSE: usize = 16;
@@ -118,11 +119,12 @@ pub(super) fn overview_of_all(
     })
 }
 
-/// `POST /v1/breaks/{policy}/{key}`: ends the lease that has the given token.
+/// `POST /v1/breaks/{policy}/{key}`: ends the lease that has the given token, at whichever sidecar
+/// has it.
 pub(super) fn break_lease(
     api: &ApiState,
-    policy: &Policy,
-    key: &Key,
+    policy: Rc<Policy>,
+    key: Key,
     body: BreakBody,
 ) -> Result<NextStep, ApiError> {
     let token = body
@@ -130,9 +132,28 @@ pub(super) fn break_lease(
         .ok_or_else(|| BodyError::missing("fencingToken"))?;
     let reason = body.reason.ok_or_else(|| BodyError::missing("reason"))?;
 
-    let broken = api.engine.break_lease(policy, key, token, &reason)?;
-    Ok(NextStep::Respond(Response {
+    let local_error = match api.engine.break_lease(&policy, &key, token, &reason) {
+        Ok(broken) => return Ok(NextStep::Respond(accepted(&policy, &key, token, &broken))),
+        Err(error @ (EngineError::NoLease { .. } | EngineError::OtherLease { .. })) => error,
+        Err(error) => return Err(error.into()),
+    };
+
+    // From here on, the request waits for the backend, as an inspection does.
+    api.limits.admit(ApiVerb::Inspect)?;
+    let engine = api.engine.clone();
+    Ok(NextStep::Cancellable(Box::pin(async move {
+        match engine.request_break(&policy, &key, token, &reason).await {
+            Ok(broken) => Ok(accepted(&policy, &key, token, &broken)),
+            // No other sidecar has a lease, but this one may.
+            Err(EngineError::NoLease { .. }) => Err(local_error.into()),
+            Err(error) => Err(error.into()),
+        }
+    })))
+}
+
+fn accepted(policy: &Policy, key: &Key, token: FencingToken, broken: &BrokenLease) -> Response {
+    Response {
         status: StatusCode::ACCEPTED,
-        ..Response::json(view::render_break(policy.name(), key, token, &broken))
-    }))
+        ..Response::json(view::render_break(policy.name(), key, token, broken))
+    }
 }

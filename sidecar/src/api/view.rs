@@ -5,15 +5,14 @@ use std::time::Duration;
 use pawl_kit::clock::WallTime;
 use pawl_lock::{
     BackendError, FencingToken, Instant, Key, LossReason, Owner, PolicyName, backend::BusyReason,
-    lease::RenewMode, mark::LastSuccess,
+    breaks::BrokenLease, lease::RenewMode, mark::LastSuccess,
 };
 use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::error::loss_detail;
 use crate::engine::{
-    BrokenLease, EngineError, HeldKey, HolderInfo, KeyGrant, KeyInfo, LeaseInfo, PolicyView,
-    SignOfLife,
+    EngineError, HeldKey, HolderInfo, KeyGrant, KeyInfo, LeaseInfo, PolicyView, SignOfLife,
 };
 
 /// Renders a granted lease as of `now`, for a request that was received at `received_at`.

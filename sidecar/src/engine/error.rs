@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use pawl_lock::{
     BackendError, FencingToken, Key, LossReason, Occurrence, PolicyName,
     backend::{BusyReason, RetryAdvice},
+    breaks::ReportedLease,
     mark::LastSuccess,
     permit::PermitCount,
 };
@@ -65,8 +66,8 @@ pub enum EngineError {
         /// The key patterns that the policy allows.
         allowed: Vec<String>,
     },
-    /// A lease was to be broken, but no lease of this sidecar holds the key.
-    #[error("this sidecar has no lease on the key {key}; send the request to the holder's sidecar")]
+    /// A lease was to be broken, but no lease holds the key.
+    #[error("did not break a lease: no lease holds the key {key}")]
     NoLease {
         /// The requested key.
         key: Key,
@@ -78,6 +79,25 @@ pub enum EngineError {
         key: Key,
         /// The requested token.
         token: FencingToken,
+        /// The leases that another sidecar has reported instead.
+        leases: Vec<ReportedLease>,
+    },
+    /// A lease of another sidecar was to be broken, but its hold ended without a response.
+    #[error("{}", describe_end_before_break(key, *has_expired))]
+    EndedBeforeBreak {
+        /// The requested key.
+        key: Key,
+        /// Whether the hold expired, instead of being released.
+        has_expired: bool,
+    },
+    /// Another sidecar keeps its hold, but has not responded to a request to break a lease.
+    #[error(
+        "the sidecar that holds {key} did not react within the lease's ttl, and may be an older \
+         version; break the lease at that sidecar"
+    )]
+    BreakUnanswered {
+        /// The requested key.
+        key: Key,
     },
     /// The key was still busy when the caller's wait time ran out, or the caller skips a held key.
     #[error(
@@ -189,6 +209,14 @@ pub enum EngineError {
         /// How long the caller should wait before it retries.
         retry_after: Duration,
     },
+}
+
+fn describe_end_before_break(key: &Key, has_expired: bool) -> String {
+    if has_expired {
+        format!("the sidecar that held {key} did not react, and its lease has expired")
+    } else {
+        format!("the lease on {key} has ended before its sidecar confirmed the break")
+    }
 }
 
 /// Returns the message for an overload, with the remedy for its likely cause.

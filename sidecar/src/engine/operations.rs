@@ -19,3 +19,4 @@ pub(super) mod owner_liveness;
 pub(super) mod permit;
 pub(super) mod release;
 pub(super) mod renew;
+pub(super) mod request_break;

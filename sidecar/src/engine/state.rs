@@ -20,6 +20,7 @@ use super::{
     },
 };
 
+pub(super) mod break_hints;
 pub(super) mod broadcasts;
 pub(super) mod call_queues;
 pub(super) mod calls;
@@ -56,6 +57,9 @@ pub(crate) struct EngineState {
     pub(crate) congested_backends: Vec<Rc<PolicyBackend>>,
     /// Backends that were just opened. The driver starts a supervisor for each.
     pub(crate) new_backends: Vec<Rc<PolicyBackend>>,
+    /// Has a clone for each response to a break that is being written. A drain waits for those,
+    /// because the sidecar of `pawl run --backend` exits as soon as its lease is broken.
+    pub(crate) break_responses: Rc<()>,
     pub(crate) lifecycle: EngineLifecycle,
     /// A buffer for the actions that slots return. It is reused so that handling an event does not
     /// allocate.
@@ -95,6 +99,7 @@ impl EngineState {
             calls: CallTable::new(Arc::clone(&wakeups)),
             congested_backends: Vec::new(),
             new_backends: Vec::new(),
+            break_responses: Rc::default(),
             lifecycle: EngineLifecycle::Serving,
             actions: Vec::new(),
             wakeups,

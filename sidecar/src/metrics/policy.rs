@@ -24,19 +24,22 @@ pub enum BackendOperation {
     Inspect,
     /// Reads or changes a key's mark.
     Mark,
+    /// Reads or writes a request to break another sidecar's lease, or its response.
+    Break,
     /// Checks the backend's health.
     Check,
 }
 
 impl BackendOperation {
     /// All operations, ordered so that `operation as usize` is an operation's index.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 8] = [
         Self::Acquire,
         Self::Renew,
         Self::Release,
         Self::Abandon,
         Self::Inspect,
         Self::Mark,
+        Self::Break,
         Self::Check,
     ];
 
@@ -49,6 +52,7 @@ impl BackendOperation {
             Self::Abandon => "abandon",
             Self::Inspect => "inspect",
             Self::Mark => "mark",
+            Self::Break => "break",
             Self::Check => "check",
         }
     }

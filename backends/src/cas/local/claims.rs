@@ -202,8 +202,11 @@ impl OwnClaims {
                 ClaimRole::Queued(request) if view.can_acquire(request) => {
                     events.push(BackendEvent::MayBeFree { key: key.clone() });
                 }
-                ClaimRole::Held { mode, .. } if view.record.claim(claim.id).is_some() => {
+                ClaimRole::Held { mode, .. } if let Some(stored) = view.record.claim(claim.id) => {
                     blocked_waiter = view.oldest_blocked_waiter(*mode);
+                    if stored.has_break_request() {
+                        events.push(BackendEvent::BreakRequested { key: key.clone() });
+                    }
                 }
                 // The hold is missing. It is lost, unless this is a late event from before it was
                 // written.

@@ -83,6 +83,7 @@ impl EventHandler for EventForwarder {
             }
             BackendEvent::MayBeFree { key } => send(&key, SlotEvent::MayBeFree),
             BackendEvent::Granted { .. } => panic!("a store never hands a key over"),
+            BackendEvent::BreakRequested { .. } => panic!("no lease is broken here"),
             BackendEvent::Resync => slots
                 .keys()
                 .for_each(|key| send(key, SlotEvent::Reconnected)),

@@ -32,6 +32,9 @@
 -- numbers, both have the right order. A HEAD or an ENTRY stores a block as ";block=" and that text,
 -- in an addition that counts only if it names the stored millisecond.
 --
+-- A hold's ENTRY stores its break note (see pawl_lock::breaks) as the addition ";break=" and the
+-- note's text.
+--
 -- A later version may append ADDITIONS, ";NAME=VALUE" without whitespace, to the first field of a
 -- HEAD, an ENTRY or a mark. They stay until the mark is forgotten or the entry's own sidecar
 -- replaces it. The fast paths do not match a head whose first field has any.

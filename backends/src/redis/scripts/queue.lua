@@ -1,6 +1,6 @@
 
 -- The kinds of hints (see backends/src/hint.rs).
-local HINT_TRY, HINT_GRANTED, HINT_WANTED = 'T', 'G', 'W'
+local HINT_TRY, HINT_GRANTED, HINT_WANTED, HINT_BREAK = 'T', 'G', 'W', 'B'
 
 -- Publishes a hint to the entry's sidecar, or an empty message if `hint` is nil. Returns whether it
 -- had a receiver. An ACL may forbid PUBLISH, which must not fail the call.

@@ -8,6 +8,7 @@
 --
 -- Returns one line for each lock:
 -- * "extended TOKEN [MODE AGE]", where TOKEN is 0 if the hold keeps its token.
+-- * "break TOKEN [MODE AGE]" likewise, if the hold also has a request to break a lease.
 -- * "ended" if the hold no longer exists. A renewal never acquires it again.
 -- * "failed" after an error. The caller must renew that hold on its own to see the error.
 local requests = { unpack(ARGV, 2) }
@@ -26,7 +27,8 @@ local function renew(request)
     if change == 'use' and hold.state == STATE_MAY_IDLE then new_state = STATE_IN_USE end
     hold.state = new_state or hold.state
     extend_hold(hold, ttl, owner)
-    reply = 'extended ' .. (needs_token and token or NO_TOKEN) .. format_blocked_waiter(hold)
+    reply = (break_revision(hold) % 2 == 1 and 'break ' or 'extended ')
+      .. (needs_token and token or NO_TOKEN) .. format_blocked_waiter(hold)
   end
 
   save_head()

@@ -81,7 +81,7 @@ pub(super) mod shared {
 }
 
 /// Encodes a duration as a whole number of milliseconds.
-pub(super) mod millis {
+pub(crate) mod millis {
     use serde::{Deserializer, Serializer};
 
     use super::{Deserialize as _, Duration};

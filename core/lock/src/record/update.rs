@@ -403,9 +403,8 @@ impl<'a> RecordUpdate<'a> {
         self.record.holds().map(next_step).max()
     }
 
-    /// Returns the response to [`crate::Backend::inspect`].
-    pub fn inspect(&mut self) -> KeyInspection {
-        // An inspection reads heartbeats, but stops none.
+    /// Queues the reads of the holds' heartbeats that are due, but stops none of them.
+    pub(super) fn read_heartbeats(&mut self) {
         self.query_heartbeats(|_| true);
         self.queries.retain(|query| {
             self.context
@@ -415,6 +414,11 @@ impl<'a> RecordUpdate<'a> {
         for query in &mut self.queries {
             query.must_stop = false;
         }
+    }
+
+    /// Returns the response to [`crate::Backend::inspect`].
+    pub fn inspect(&mut self) -> KeyInspection {
+        self.read_heartbeats();
 
         let (holders, waiters): (Vec<_>, Vec<_>) = self
             .record
@@ -538,7 +542,7 @@ impl<'a> RecordUpdate<'a> {
         self.context.wall_bounds.latest_ms.saturating_add(millis)
     }
 
-    fn remaining_lifetime(&self, claim: &Claim) -> Duration {
+    pub(super) fn remaining_lifetime(&self, claim: &Claim) -> Duration {
         self.context
             .expires_at(claim)
             .saturating_since(self.context.now)

@@ -98,6 +98,29 @@ impl Slot {
         Some(hold.attempt.id)
     }
 
+    /// Lets an exclusive hold serve no further lease, and makes the backend keep it until
+    /// `keep_until` even if it is released sooner. The driver must send an event afterwards.
+    ///
+    /// A shared hold is not sealed. Its other leases may last for ever, and would keep all new ones
+    /// out.
+    pub fn seal_hold(&mut self, keep_until: Instant) {
+        if let SlotPhase::Holding(hold) = &mut self.phase
+            && hold.attempt.mode == LockMode::Exclusive
+        {
+            hold.leases_served = TOKENS_PER_MILLISECOND;
+            hold.is_retained = false;
+            hold.attempt.min_hold_until = hold.attempt.min_hold_until.max(keep_until);
+        }
+    }
+
+    /// Returns the id of the slot's hold, or `None` if it has none.
+    pub const fn hold_id(&self) -> Option<HoldId> {
+        match &self.phase {
+            SlotPhase::Holding(hold) => Some(hold.attempt.id),
+            _ => None,
+        }
+    }
+
     /// Returns whether the grant of a lease may be sent to its owner at `now` (rule: Fresh grants).
     /// If not, the driver must renew the lease first.
     pub fn is_fresh(&self, now: Instant, lease: LeaseRef) -> bool {

@@ -84,10 +84,11 @@ fn longest_gap(
     {
         longest = longest.max(lease.granted_at.saturating_sub(free_since));
 
-        // A broken lease can keep its key closed until its reported expiry.
+        // A broken lease can keep its key closed until its reported expiry. The response to the
+        // request may have been lost.
         let is_broken = history
             .iter()
-            .any(|entry| entry.lease == lease.lease && entry.event == HistoryEvent::Broken);
+            .any(|entry| entry.lease == lease.lease && entry.event == HistoryEvent::BreakRequested);
         let closed_until = if is_broken {
             lease.reported_expiry
         } else {

@@ -9,6 +9,8 @@ mod essential {
 
 shared_key_tests!("etcd");
 
+break_tests!("etcd");
+
 scenario_tests!("etcd":
     permits::permits_conform,
     edits::edits_cost_no_lease_and_refuse_no_acquire,

@@ -1,5 +1,7 @@
 //! Runs the scenarios with sidecar processes on this backend.
 
+break_tests!("kubernetes");
+
 scenario_tests!("kubernetes":
     forced_exits::a_second_signal_frees_no_key,
     permits::permits_conform,

@@ -9,6 +9,8 @@ mod advisory {
         );
     }
 
+    break_tests!("advisory");
+
     scenario_tests!("advisory":
         edits::edits_cost_no_lease_and_refuse_no_acquire,
         lists::any_host_lists_the_keys_of_another,
@@ -29,6 +31,8 @@ mod advisory {
 
 mod row {
     shared_key_tests!("row");
+
+    break_tests!("row");
 
     scenario_tests!("row":
         edits::edits_cost_no_lease_and_refuse_no_acquire,

@@ -9,6 +9,8 @@ mod essential {
     );
 }
 
+break_tests!("redis");
+
 scenario_tests!("redis":
     edits::edits_cost_no_lease_and_refuse_no_acquire,
     lists::any_host_lists_the_keys_of_another,

@@ -2,6 +2,8 @@
 
 shared_key_tests!("redlock");
 
+break_tests!("redlock");
+
 scenario_tests!("redlock":
     permits::permits_conform,
     shared_keys::sidecars_that_take_turns_retain_nothing,

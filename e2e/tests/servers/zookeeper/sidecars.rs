@@ -2,6 +2,8 @@
 
 shared_key_tests!("zookeeper");
 
+break_tests!("zookeeper");
+
 scenario_tests!("zookeeper":
     permits::permits_conform,
     edits::edits_cost_no_lease_and_refuse_no_acquire,

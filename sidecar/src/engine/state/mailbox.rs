@@ -89,6 +89,7 @@ impl EventHandler for Mailbox {
                 BackendEvent::Resync => pending.needs_resync = true,
                 BackendEvent::Wanted { .. }
                 | BackendEvent::MayBeFree { .. }
+                | BackendEvent::BreakRequested { .. }
                 | BackendEvent::Granted { .. } => {
                     if pending.hints.len() < MAX_HINTS {
                         pending.hints.push_back(event);

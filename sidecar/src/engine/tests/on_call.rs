@@ -5,11 +5,12 @@ use std::time::Duration;
 use pawl_lock::{
     FencingToken, LossReason,
     backend::{CallOutcome, ErrorCategory},
+    breaks::BrokenLease,
 };
 
 use super::harness::{Harness, ScriptedResponse, key, poll_once, wait_secs, with_harness};
 use crate::{
-    engine::{AcquireOptions, BrokenLease, EngineError, LeaseInfo, MAX_LISTED, SignOfLife},
+    engine::{AcquireOptions, EngineError, LeaseInfo, MAX_LISTED, SignOfLife},
     metrics::BackendOperation,
 };
 

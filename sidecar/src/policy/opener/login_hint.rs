@@ -13,6 +13,7 @@ use pawl_lock::{
         ErrorCategory, EventHandler, Finding, KeyInspection, KeyPage, ReleaseRequest,
         ReleaseResponse, RenewRequest, RenewResponse, SafetyClass, status_reasons,
     },
+    breaks::{BreakWrite, BreakableHold},
     invisible::StrayCharacter,
     mark::{Mark, MarkRequest, MarkResponse},
 };
@@ -113,6 +114,15 @@ impl Backend for ExplainingBackend {
 
     async fn change_mark(&self, request: &MarkRequest) -> Result<MarkResponse, BackendError> {
         self.backend.change_mark(request).await
+    }
+
+    async fn read_breaks(&self, key: &Key) -> Result<Vec<BreakableHold>, BackendError> {
+        let result = self.backend.read_breaks(key).await;
+        result.map_err(|error| self.hints.add_to(error))
+    }
+
+    async fn write_break(&self, write: &BreakWrite) -> Result<(), BackendError> {
+        self.backend.write_break(write).await
     }
 
     fn check_wall_clocks(&self) -> Result<(), BackendError> {

@@ -1,0 +1,49 @@
+//! What `pawl break` does if the holder's sidecar sees a request late.
+
+use std::time::Duration;
+
+use pawl_e2e::{
+    harness::wait_for,
+    server::redis::RedisServer,
+    sidecar::{
+        SidecarProcess,
+        requests::{acquire, call, redis_spec, start_redis},
+    },
+};
+use pawl_fixtures::cli::{CliFixture, MEMORY_BACKEND};
+
+use crate::scenarios::breaks::{queue_successor, start_break};
+
+async fn start_sidecars(server: &RedisServer) -> (SidecarProcess, SidecarProcess) {
+    let spec = redis_spec(&server.url());
+    tokio::join!(SidecarProcess::start(&spec), SidecarProcess::start(&spec))
+}
+
+/// Returns the stored head of the key `k`.
+fn head(server: &RedisServer) -> String {
+    server.run(&["GET", "pawl:{e2e/test|k}"])
+}
+
+/// Without hints, the request is read with the first renewal, after a third of the ttl.
+#[tokio::test]
+async fn a_lease_that_is_granted_after_the_request_is_not_broken() {
+    let server = start_redis(&["user default on nopass ~* resetchannels +@all"]);
+    let (holder, on_call) = start_sidecars(&server).await;
+    let fixture = CliFixture::new(MEMORY_BACKEND);
+    let (first, token) = acquire(&holder, "k", r#"{"ttl":"18s"}"#).await;
+    let hand_over = queue_successor(&holder, "k", first).await;
+
+    let mut command = start_break(&fixture, &on_call, "k");
+    wait_for("the request")
+        .every(Duration::from_millis(5))
+        .until(async || head(&server).contains(";break=1,"))
+        .await;
+    let second = hand_over.await;
+
+    let advice = format!(
+        "after the request; to break that lease, add --token {}",
+        token + 1
+    );
+    command.assert_exit_with(1, &advice);
+    assert_eq!(call(&holder, "GET", &second, "").await.status, 200);
+}

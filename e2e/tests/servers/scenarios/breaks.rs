@@ -1,0 +1,102 @@
+//! Scenarios in which `pawl break` frees a key that another sidecar holds.
+
+use std::{ffi::OsString, time::Duration};
+
+use pawl_e2e::{
+    harness::wait_for,
+    sidecar::{
+        SidecarProcess,
+        requests::{acquire, call, send_request},
+    },
+};
+use pawl_fixtures::cli::{CliFixture, EXIT_LOST, MEMORY_BACKEND, TestProcess, now, pawl_binary};
+
+use super::{
+    private_sidecars::backend_url, shared_keys::start_two_sidecars, shared_servers::environment,
+};
+
+/// Starts `pawl` with these arguments, which are separated by spaces.
+fn start_pawl(fixture: &CliFixture, variables: &[(&str, OsString)], args: &str) -> TestProcess {
+    let mut pawl = fixture.command(pawl_binary());
+    TestProcess::start(pawl.args(args.split(' ')).envs(variables.to_vec()))
+}
+
+/// Starts `pawl break` at a running sidecar.
+pub(crate) fn start_break(fixture: &CliFixture, at: &SidecarProcess, key: &str) -> TestProcess {
+    let args = format!("break -y --reason INC-7 --sidecar {} {key}", at.url());
+    start_pawl(fixture, &[], &args)
+}
+
+/// Queues a caller behind the sidecar's lease on `key`. Returns a future that releases that lease
+/// and returns the path of the next one.
+pub(crate) async fn queue_successor(
+    sidecar: &SidecarProcess,
+    key: &str,
+    lease: String,
+) -> impl Future<Output = String> {
+    let path = SidecarProcess::lock_path(key);
+    let waiter = send_request(sidecar.api, "POST", &path, r#"{"wait":"20s"}"#);
+    wait_for("a waiting caller")
+        .until(async || call(sidecar, "GET", &path, "").await.body["waitingCallers"] == 1)
+        .await;
+
+    async move {
+        assert_eq!(call(sidecar, "DELETE", &lease, "").await.status, 204);
+        let grant = waiter.response().await.body;
+        format!("/v1/leases/{}", grant["leaseId"].as_str().unwrap())
+    }
+}
+
+/// The lease is the latest of several that its hold has served, so the server lacks its token.
+pub(crate) async fn a_hung_lease_is_broken_from_another_sidecar(backend: &str) {
+    let [holder, on_call] = start_two_sidecars(backend).await;
+    let fixture = CliFixture::new(MEMORY_BACKEND);
+    let key = format!("{backend}/hung");
+    let (mut lease, _) = acquire(&holder, &key, "").await;
+    for _ in 0..2 {
+        lease = queue_successor(&holder, &key, lease).await.await;
+    }
+    let asked_at = now();
+    let state = call(&holder, "GET", &lease, "").await.body;
+    let expires_at = asked_at + Duration::from_millis(state["expiresInMs"].as_u64().unwrap());
+
+    start_break(&fixture, &on_call, &key).assert_exit_with(0, "broke the lease");
+
+    let loss = call(&holder, "GET", &lease, "").await.body;
+    assert_eq!(loss["reason"], "broken", "{loss}");
+    acquire(&on_call, &key, r#"{"wait":"20s"}"#).await;
+    assert!(now() >= expires_at, "{key} was granted before the expiry");
+}
+
+pub(crate) async fn a_run_is_broken_without_a_running_sidecar(backend: &str) {
+    // This waits until the server grants locks.
+    drop(start_two_sidecars(backend).await);
+    let fixture = CliFixture::new(MEMORY_BACKEND);
+    let variables = environment(backend).await;
+    let target = format!(
+        "--backend {} --set metadata.namespace=e2e --set lease.ttl=5s --set lease.maxTtl=5s \
+         {backend}/run",
+        backend_url(backend)
+    );
+    fixture.write("job", "echo > started; exec sleep 60");
+    let run = format!("run -w 1m {target} sh job");
+    let mut run = start_pawl(&fixture, &variables, &run);
+    fixture.wait_for_line("started");
+
+    let args = format!("break -y --reason INC-7 {target}");
+    start_pawl(&fixture, &variables, &args).assert_exit_with(0, "broke the lease");
+
+    run.assert_exit_with(EXIT_LOST, "the lease was broken on request: INC-7");
+}
+
+pub(crate) async fn a_break_waits_until_a_dead_holder_has_expired(backend: &str) {
+    let [holder, on_call] = start_two_sidecars(backend).await;
+    let fixture = CliFixture::new(MEMORY_BACKEND);
+    let key = format!("{backend}/dead");
+    acquire(&holder, &key, "").await;
+    holder.kill();
+
+    let mut command = start_break(&fixture, &on_call, &key);
+
+    command.assert_exit_with(0, "did not react, and its lease has expired");
+}

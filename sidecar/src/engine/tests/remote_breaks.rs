@@ -1,0 +1,283 @@
+//! Tests of breaking a lease from another sidecar.
+
+use std::time::Duration;
+
+use pawl_lock::{
+    FencingToken, LossReason,
+    backend::{BackendEvent, CallOutcome, ErrorCategory, EventHandler as _},
+    breaks::BrokenLease,
+    lease::LockMode,
+};
+use tokio::task::{JoinHandle, spawn_local};
+
+use super::harness::{
+    Harness, ScriptedResponse, key, poll_once, run_tasks, settings, wait_secs, with_harness,
+};
+use crate::{
+    engine::{AcquireOptions, EngineError, LeaseInfo},
+    metrics::BackendOperation,
+};
+
+const SPEC: &str = "{backend: {memory: {}}, lease: {ttl: 10s, retain: 60s}, keys: {allow: [a, b]}}";
+const FAILURE: ScriptedResponse =
+    ScriptedResponse::Fail(ErrorCategory::Connection, CallOutcome::NotApplied);
+
+type BreakResult = Result<BrokenLease, EngineError>;
+
+/// Runs a test with the holder's sidecar and that of the person on call.
+fn with_two_sidecars(test: impl AsyncFnOnce(&Harness, &Harness)) {
+    with_harness(SPEC, async |holder| {
+        let on_call = holder.another_sidecar();
+        on_call.apply_policies(vec![settings("p", SPEC)]);
+        let driver = on_call.start_engine();
+        run_tasks().await;
+
+        test(&holder, &on_call).await;
+        driver.abort();
+    });
+}
+
+fn token(lease: &LeaseInfo) -> FencingToken {
+    lease.grants[0].token
+}
+
+/// Starts a break, and runs until its request is stored.
+async fn start_break(at: &Harness, name: &str, token: FencingToken) -> JoinHandle<BreakResult> {
+    let engine = at.engine.clone();
+    let policy = at.policy();
+    let key = key(name);
+    let task =
+        spawn_local(async move { engine.request_break(&policy, &key, token, "INC-7").await });
+    run_tasks().await;
+    task
+}
+
+async fn finish(harness: &Harness, task: JoinHandle<BreakResult>) -> BreakResult {
+    for _ in 0..300 {
+        if task.is_finished() {
+            return task.await.unwrap();
+        }
+        harness.advance(Duration::from_millis(50)).await;
+    }
+    panic!("the break did not finish within 15 s");
+}
+
+async fn break_lease(at: &Harness, name: &str, token: FencingToken) -> BreakResult {
+    finish(at, start_break(at, name, token).await).await
+}
+
+fn is_broken(holder: &Harness, lease: &LeaseInfo) -> bool {
+    match holder.engine.get_lease(&lease.lease_id) {
+        Ok(_) => false,
+        Err(EngineError::Lost { reason, .. }) => reason == LossReason::Broken,
+        Err(error) => panic!("{error}"),
+    }
+}
+
+#[test]
+fn a_lease_is_broken_with_all_its_keys_which_stay_closed_until_its_reported_expiry() {
+    with_two_sidecars(async |holder, on_call| {
+        let waiter = holder.begin_multi_key_acquire(&["a", "b"], wait_secs(1));
+        let lease = holder.finish(waiter.unwrap()).await.unwrap();
+        let mut waiters = ["a", "b"].map(|key| on_call.begin_acquire(key, wait_secs(30)).unwrap());
+
+        let broken = break_lease(on_call, "a", token(&lease)).await.unwrap();
+
+        assert!(is_broken(holder, &lease));
+        assert_eq!(holder.engine.break_note(&lease.lease_id).unwrap(), "INC-7");
+        assert!(broken.free_in > Duration::from_secs(9), "{broken:?}");
+        holder.advance_secs(9).await;
+        assert!(waiters.iter_mut().all(|it| poll_once(it).is_none()));
+        holder.advance_secs(1).await;
+        assert!(waiters.iter_mut().all(|it| poll_once(it).unwrap().is_ok()));
+    });
+}
+
+#[test]
+fn the_response_arrives_although_the_owner_releases_at_once() {
+    with_two_sidecars(async |holder, on_call| {
+        let lease = holder.grant("a");
+        let task = start_break(on_call, "a", token(&lease)).await;
+        assert!(is_broken(holder, &lease));
+
+        holder.release(&lease.lease_id).await.unwrap_err();
+        run_tasks().await;
+
+        finish(on_call, task).await.unwrap();
+        holder.advance(Duration::from_millis(500)).await;
+        on_call.grant("a");
+    });
+}
+
+#[test]
+fn a_request_that_is_read_late_spares_the_next_lease_and_seals_the_hold() {
+    with_two_sidecars(async |holder, on_call| {
+        let first = holder.grant("a");
+        let mut waiters = [(); 2].map(|()| holder.begin_acquire("a", wait_secs(30)).unwrap());
+        holder.script.set(BackendOperation::Break, FAILURE);
+        let task = start_break(on_call, "a", token(&first)).await;
+
+        holder.release(&first.lease_id).await.unwrap();
+        let second = poll_once(&mut waiters[0]).unwrap().unwrap();
+        assert_eq!(token(&second).get(), token(&first).get() + 1);
+        holder
+            .script
+            .set(BackendOperation::Break, ScriptedResponse::Forward);
+
+        let result = finish(on_call, task).await;
+        let Err(EngineError::OtherLease { leases, .. }) = result else {
+            panic!("{result:?}");
+        };
+        assert_eq!(leases.len(), 1);
+        assert_eq!(leases[0].token, token(&second));
+        assert!(!is_broken(holder, &second));
+
+        holder.release(&second.lease_id).await.unwrap();
+        let [_, third] = waiters;
+        let third = holder.finish(third).await.unwrap();
+        assert!(token(&third).get() > token(&second).get() + 1);
+    });
+}
+
+#[test]
+fn an_earlier_shared_lease_is_found_by_its_token_and_the_others_stay() {
+    with_two_sidecars(async |holder, on_call| {
+        let acquire = async |at: &Harness| {
+            let options = AcquireOptions {
+                mode: LockMode::Shared,
+                ..wait_secs(1)
+            };
+            at.advance(Duration::from_millis(50)).await;
+            let waiter = at.begin_acquire("a", options).unwrap();
+            at.finish(waiter).await.unwrap()
+        };
+        let hung = acquire(holder).await;
+        let healthy = acquire(holder).await;
+        let own = acquire(on_call).await;
+
+        break_lease(on_call, "a", token(&hung)).await.unwrap();
+
+        assert!(is_broken(holder, &hung));
+        assert!(!is_broken(holder, &healthy) && !is_broken(on_call, &own));
+        acquire(holder).await;
+    });
+}
+
+#[test]
+fn a_hint_without_a_stored_request_ends_no_lease() {
+    with_two_sidecars(async |holder, _| {
+        let lease = holder.grant("a");
+        let backend = holder.policy().backend().unwrap();
+
+        for name in ["a", "b"] {
+            let hint = BackendEvent::BreakRequested { key: key(name) };
+            backend.mailbox.notify(hint);
+        }
+        holder.advance_secs(10).await;
+
+        assert!(!is_broken(holder, &lease));
+        assert_eq!(holder.script.calls(BackendOperation::Break), 1);
+    });
+}
+
+#[test]
+fn a_holder_that_does_not_respond_is_reported_after_a_ttl() {
+    with_two_sidecars(async |holder, on_call| {
+        let lease = holder.grant("a");
+        holder.script.set(BackendOperation::Break, FAILURE);
+
+        let task = start_break(on_call, "a", token(&lease)).await;
+        holder.advance_secs(10).await;
+        assert!(!task.is_finished());
+
+        let result = finish(on_call, task).await;
+        let is_unanswered = matches!(result, Err(EngineError::BreakUnanswered { .. }));
+        assert!(is_unanswered, "{result:?}");
+        assert!(!is_broken(holder, &lease));
+    });
+}
+
+#[test]
+fn a_hold_that_ends_without_a_response_is_reported_as_released_or_expired() {
+    for is_dead in [false, true] {
+        with_two_sidecars(async |holder, on_call| {
+            let lease = holder.grant("a");
+            holder.script.set(BackendOperation::Break, FAILURE);
+            let task = start_break(on_call, "a", token(&lease)).await;
+
+            if is_dead {
+                holder.script.set_all(&FAILURE);
+            } else {
+                holder.release(&lease.lease_id).await.unwrap();
+            }
+
+            let result = finish(on_call, task).await;
+            let Err(EngineError::EndedBeforeBreak { has_expired, .. }) = result else {
+                panic!("{result:?}");
+            };
+            assert_eq!(has_expired, is_dead);
+        });
+    }
+}
+
+#[test]
+fn two_requests_for_one_hold_each_get_their_own_response() {
+    with_two_sidecars(async |holder, on_call| {
+        let lease = holder.grant("a");
+        let unused = FencingToken::try_new(token(&lease).get() + 1).unwrap();
+        holder.script.set(BackendOperation::Break, FAILURE);
+        let wrong = start_break(on_call, "a", unused).await;
+        let right = start_break(on_call, "a", token(&lease)).await;
+
+        holder
+            .script
+            .set(BackendOperation::Break, ScriptedResponse::Forward);
+
+        let result = finish(on_call, wrong).await;
+        let is_refused = matches!(
+            result,
+            Err(EngineError::OtherLease { .. } | EngineError::NoLease { .. })
+        );
+        assert!(is_refused, "{result:?}");
+        finish(on_call, right).await.unwrap();
+    });
+}
+
+#[test]
+fn a_key_that_the_policy_does_not_allow_is_refused_without_a_call() {
+    with_two_sidecars(async |_, on_call| {
+        let policy = on_call.policy();
+        let token = FencingToken::MIN;
+
+        for result in [
+            on_call.engine.break_lease(&policy, &key("c"), token, "r"),
+            break_lease(on_call, "c", token).await,
+        ] {
+            let is_refused = matches!(result, Err(EngineError::KeyNotAllowed { .. }));
+            assert!(is_refused, "{result:?}");
+        }
+        assert_eq!(on_call.script.calls(BackendOperation::Break), 0);
+    });
+}
+
+#[test]
+fn a_drain_waits_until_the_response_is_written() {
+    with_harness(SPEC, async |on_call| {
+        let holder = on_call.another_sidecar();
+        holder.apply_policies(vec![settings("p", SPEC)]);
+        let driver = holder.start_engine();
+        run_tasks().await;
+        let lease = holder.grant("a");
+        holder.set_latency(BackendOperation::Break, Duration::from_secs(1));
+        let _task = start_break(&on_call, "a", token(&lease)).await;
+        holder.advance_secs(1).await;
+
+        holder.release(&lease.lease_id).await.unwrap_err();
+        holder.drain.start();
+        holder.advance(Duration::from_millis(900)).await;
+        assert!(!driver.is_finished());
+
+        holder.advance(Duration::from_millis(200)).await;
+        assert!(driver.is_finished());
+    });
+}
