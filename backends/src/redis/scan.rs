@@ -1,7 +1,7 @@
 //! Lists the keys of one server with `SCAN`.
 //!
-//! `SCAN` returns every key that exists throughout, but may repeat one. Its cursor depends on a hash
-//! seed of the server's process, so ours also names that process: `RUN_ID.CURSOR`.
+//! `SCAN` returns every key that exists throughout, but may repeat one. Its cursor depends on a
+//! hash seed of the server's process, so ours also names that process: `RUN_ID.CURSOR`.
 
 use pawl_lock::{
     BackendError, Key, KeyPrefix,

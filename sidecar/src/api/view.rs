@@ -115,7 +115,7 @@ pub(super) fn render_keys(
                 json.put("confirmed", info.is_certain);
                 json.put("waitingSidecars", info.waiters);
                 json.put_list("holders", &info.holders, |json, holder| {
-                    put_holder(json, holder, now)
+                    put_holder(json, holder, now);
                 });
             }
             Err(error) => json.put("error", error.to_string()),

@@ -23,7 +23,9 @@ local function load_mark()
   if not mark_token or string.gsub(list, '%x+ %d+ ?', '') ~= '' then raise_format_error() end
 
   local changed_by, changed_at = match(additions, ';forgot=(%d+),(%d+)')
-  if not changed_by or changed_at + 0 < since + 0 then changed_by, changed_at = mark_token, since end
+  if not changed_by or changed_at + 0 < since + 0 then
+    changed_by, changed_at = mark_token, since
+  end
 
   return {
     additions = string.gsub(additions, ';forgot=[^;]*', ''), token = mark_token, since = since,

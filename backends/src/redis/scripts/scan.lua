@@ -1,7 +1,8 @@
--- Takes one step of a scan of this server, and finds the heads that may have a hold. A head outlives
--- its holds by far, so most are left out here.
+-- Takes one step of a scan of this server, and finds the heads that may have a hold. A head
+-- outlives its holds by far, so most are left out here.
 --
--- Returns "forbidden" if the user may not scan, and otherwise the next cursor, followed by the names.
+-- Returns "forbidden" if the user may not scan, and otherwise the next cursor, followed by the
+-- names.
 local cursor, pattern, count = unpack(ARGV)
 
 if not redis.acl_check_cmd('SCAN', cursor) then return 'forbidden' end
