@@ -4,6 +4,7 @@
 use std::{io, net::SocketAddr, sync::Arc, time::Duration};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+use parking_lot::Mutex;
 use pawl_kit::tls::find_tls_reason;
 use pawl_lock::backend::{CallOutcome, ErrorCategory};
 use redis::{
@@ -381,6 +382,7 @@ where
         receives_hints,
         checked_record: ArcSwapOption::empty(),
         wait_batcher: Batcher::serial(usize::MAX),
+        uploads: Mutex::default(),
         _driver: driver_task,
     })
 }

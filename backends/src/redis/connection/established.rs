@@ -1,13 +1,14 @@
 //! An established connection, and the commands that are sent over it.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::HashMap, sync::Arc, time::Duration};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
+use parking_lot::Mutex;
 use pawl_lock::BackendError;
 use redis::{
     Cmd, ErrorKind, Pipeline, RedisError, ServerErrorKind, Value, aio::MultiplexedConnection,
 };
-use tokio::task::JoinSet;
+use tokio::{task::JoinSet, time::Instant};
 
 use super::{ScriptInvocation, ServerInfo};
 use crate::{
@@ -42,6 +43,8 @@ pub struct RedisSocket {
     pub(in crate::redis) checked_record: ArcSwapOption<CheckedRecord>,
     /// Batches the calls of [`RedisConnection::is_replicated`].
     pub(super) wait_batcher: Batcher<(), Result<bool, BackendError>>,
+    /// When each script was last sent with `EVAL`, by its hash.
+    pub(super) uploads: Mutex<HashMap<&'static str, Instant>>,
     /// The task that reads and writes the socket.
     pub(super) _driver: JoinSet<()>,
 }
@@ -78,13 +81,26 @@ impl RedisConnection {
     }
 
     /// Runs a script with `EVALSHA`, and falls back to `EVAL` if the server has not cached it.
+    ///
+    /// A script is fifty times as large as a call. So of the calls that miss it together, only the
+    /// first sends it, and the others repeat their `EVALSHA` behind that.
     pub async fn invoke(&self, invocation: &ScriptInvocation) -> Result<Value, BackendError> {
-        match self.send(invocation.evalsha()).await {
-            Err(error) if error.kind() == ErrorKind::Server(ServerErrorKind::NoScript) => {
-                self.call(&invocation.to_eval()).await
-            }
-            result => result.map_err(|error| self.handle_error(error)),
+        let sent_at = Instant::now();
+        let mut result = self.send(invocation.evalsha()).await;
+        if is_missing(&result) && self.was_uploaded_since(invocation, sent_at) {
+            result = self.send(invocation.evalsha()).await;
         }
+        if is_missing(&result) {
+            self.uploads
+                .lock()
+                .insert(invocation.hash(), Instant::now());
+            result = self.send(&invocation.to_eval()).await;
+        }
+        result.map_err(|error| self.handle_error(error))
+    }
+
+    fn was_uploaded_since(&self, invocation: &ScriptInvocation, instant: Instant) -> bool {
+        self.uploads.lock().get(invocation.hash()) >= Some(&instant)
     }
 
     /// Sends a command and waits for its response.
@@ -175,6 +191,11 @@ impl RedisSocket {
             .map(Value::extract_error)
             .collect()
     }
+}
+
+/// Returns whether `EVALSHA` failed because the server has not cached the script.
+fn is_missing(result: &Result<Value, RedisError>) -> bool {
+    matches!(result, Err(error) if error.kind() == ErrorKind::Server(ServerErrorKind::NoScript))
 }
 
 /// Returns whether a command failed because the ACL forbids it, or because it was renamed or

@@ -33,6 +33,11 @@ impl ScriptInvocation {
         self
     }
 
+    /// Returns the hash of the script.
+    pub(super) fn hash(&self) -> &'static str {
+        self.script.hash()
+    }
+
     /// Returns the `EVALSHA` command, for a server that has cached the script.
     pub(super) fn evalsha(&self) -> &Cmd {
         &self.evalsha

@@ -172,6 +172,20 @@ async fn flushed_scripts_are_sent_again() {
     }
 }
 
+/// Otherwise a burst would send megabytes, behind which the renewals wait.
+#[tokio::test]
+async fn a_burst_sends_a_missing_script_once() {
+    let server = start_server(&[]);
+    let a = open_backend_at(server.url());
+    let key = key(KEY);
+    a.inspect(&key).await;
+
+    server.run::<String>(&["SCRIPT", "FLUSH"]);
+    let before = server.call_count("eval");
+    futures::future::join_all((0..32).map(|_| a.inspect(&key))).await;
+    assert_eq!(server.call_count("eval") - before, 1);
+}
+
 /// When the server's clock jumps ahead, the hold expires early and its next renewal fails. When the
 /// clock is set back, a renewal restores the ttl. Tokens increase in both cases.
 #[tokio::test]
