@@ -41,7 +41,7 @@ use pawl_kit::{admin::Readiness, clock::Clock};
 use pawl_lock::Owner;
 
 pub use driver::EngineTaskError;
-pub use error::{EngineError, FieldError, LimitKind};
+pub use error::{EngineError, FieldError, LimitKind, OverloadCause};
 pub use key_info::{
     HolderInfo, KeyInfo, KeySummary, LeaseSummary, PolicyView, SignOfLife, WaiterSummary,
 };
@@ -61,6 +61,7 @@ pub use state::policy::Policy;
 pub use status::{PolicyFileError, StatusBoard};
 
 use crate::metrics::Metrics;
+use operations::query::OrphanedQueries;
 use state::{EngineState, mailbox::Wakeups};
 use status::StatusReporter;
 
@@ -101,6 +102,7 @@ struct EngineInner {
     metrics: Metrics,
     wakeups: Arc<Wakeups>,
     state: RefCell<EngineState>,
+    orphaned_queries: OrphanedQueries,
     reporter: RefCell<StatusReporter>,
     /// Whether the published status is out of date.
     is_status_stale: Cell<bool>,
@@ -168,6 +170,7 @@ impl Engine {
                 metrics,
                 wakeups,
                 state: RefCell::new(state),
+                orphaned_queries: OrphanedQueries::default(),
                 reporter: RefCell::new(reporter),
                 is_status_stale: Cell::new(true),
             }),

@@ -5,6 +5,7 @@ pub(crate) mod clocks;
 pub(crate) mod confined_logins;
 pub(crate) mod cron;
 pub(crate) mod edits;
+pub(crate) mod floods;
 pub(crate) mod forced_exits;
 pub(crate) mod forged_hints;
 pub(crate) mod fresh_grants;

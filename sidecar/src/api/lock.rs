@@ -31,12 +31,16 @@ pub(super) fn inspect(api: &ApiState, policy: Rc<Policy>, key: Key) -> NextStep 
             engine.last_success(&policy, &key),
             engine.remote_waiters_of_local_key(&policy, &key)
         );
-        let mut info = engine.inspect(&policy, &key).await?;
+        let mut info = if last_success.is_ok() {
+            engine.inspect_admitted(&policy, &key).await?
+        } else {
+            engine.inspect(&policy, &key).await?
+        };
         let mut large_response_permit = None;
         if info.holders.len() > MAX_HOLDERS_OF_SMALL_RESPONSE {
             drop(info);
             large_response_permit = Some(large_response.await?);
-            info = engine.inspect(&policy, &key).await?;
+            info = engine.inspect_admitted(&policy, &key).await?;
         }
 
         let waiting_sidecars = if info.is_local {

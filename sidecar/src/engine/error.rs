@@ -154,11 +154,11 @@ pub enum EngineError {
         /// How long the caller should wait before it retries.
         retry_after: Duration,
     },
-    /// The renewals of the policy's leases are falling behind, so no new lease is granted.
-    #[error("{}", describe_overload(*backend_latency))]
+    /// New work is refused, because it would endanger the policy's leases or wait too long.
+    #[error("{cause}")]
     Overloaded {
-        /// How long the backend takes for a renewal, or `None` if it responds quickly.
-        backend_latency: Option<Duration>,
+        /// What cannot keep up.
+        cause: OverloadCause,
         /// How long the caller should wait before it retries.
         retry_after: Duration,
     },
@@ -219,17 +219,29 @@ fn describe_end_before_break(key: &Key, has_expired: bool) -> String {
     }
 }
 
-/// Returns the message for an overload, with the remedy for its likely cause.
-fn describe_overload(backend_latency: Option<Duration>) -> String {
-    match backend_latency.map(pawl_lock::duration::display) {
-        Some(latency) => format!(
-            "rejecting new locks because the backend takes {latency} to renew a lease; check its \
-             load and replication, or raise lease.ttl"
-        ),
-        None => "the sidecar cannot keep up with renewing its leases; give it more CPU, raise \
-                 lease.ttl, or hold fewer keys"
-            .to_owned(),
-    }
+/// Why new work is refused. Each message has the remedy.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
+pub enum OverloadCause {
+    /// More calls are queued than the server completes in time. It takes this long for each.
+    #[error(
+        "rejecting new requests because the backend completes only {:.0} calls a second; send \
+         fewer, or check its load and the network",
+        1.0 / .0.as_secs_f64()
+    )]
+    SaturatedServer(Duration),
+    /// Renewals are falling behind, and the server takes this long for one.
+    #[error(
+        "rejecting new requests because the backend takes {} to renew a lease; check its load \
+         and replication, or raise lease.ttl",
+        pawl_lock::duration::display(*.0)
+    )]
+    SlowRenewals(Duration),
+    /// Renewals are falling behind, although the server responds quickly.
+    #[error(
+        "the sidecar cannot keep up with renewing its leases; give it more CPU, raise lease.ttl, \
+         or hold fewer keys"
+    )]
+    Sidecar,
 }
 
 /// Returns the start of the message for a refused permit, or nothing for an ordinary lock.
@@ -363,6 +375,13 @@ impl EngineError {
         match self {
             Self::Backend { error, .. } => error.recovers_at().is_some(),
             other => matches!(other, Self::Held { .. }),
+        }
+    }
+
+    pub(super) const fn overloaded(cause: OverloadCause) -> Self {
+        Self::Overloaded {
+            cause,
+            retry_after: DEFAULT_RETRY_AFTER,
         }
     }
 

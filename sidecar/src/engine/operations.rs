@@ -17,6 +17,7 @@ pub(super) mod once;
 pub(super) mod overview;
 pub(super) mod owner_liveness;
 pub(super) mod permit;
+pub(super) mod query;
 pub(super) mod release;
 pub(super) mod renew;
 pub(super) mod request_break;

@@ -23,7 +23,9 @@ use super::{
 pub(super) mod break_hints;
 pub(super) mod broadcasts;
 pub(super) mod call_queues;
+pub(super) mod call_window;
 pub(super) mod calls;
+mod capacity;
 pub(super) mod ended_leases;
 pub(super) mod health;
 pub(super) mod history;
@@ -31,7 +33,6 @@ pub(super) mod lease_table;
 pub(super) mod mailbox;
 pub(super) mod policy;
 pub(super) mod policy_backend;
-pub(super) mod query_queues;
 mod renewal_window;
 pub(super) mod slot_usage;
 pub(super) mod slots;

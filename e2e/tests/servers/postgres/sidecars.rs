@@ -18,6 +18,8 @@ mod advisory {
 
     mod alone {
         scenario_tests!("advisory":
+            floods::a_flood_on_a_slow_server_costs_no_lease,
+            floods::a_flood_on_a_narrow_link_costs_no_lease,
             private_sidecars::twenty_concurrent_runs_exclude_each_other_and_leave_nothing,
         );
     }
@@ -42,6 +44,8 @@ mod row {
 
     mod alone {
         scenario_tests!("row":
+            floods::a_flood_on_a_slow_server_costs_no_lease,
+            floods::a_flood_on_a_narrow_link_costs_no_lease,
             private_sidecars::twenty_concurrent_runs_exclude_each_other_and_leave_nothing,
         );
     }

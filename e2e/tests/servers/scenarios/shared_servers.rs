@@ -117,3 +117,15 @@ pub(super) async fn environment(backend: &str) -> Vec<(&'static str, OsString)> 
         _ => Vec::new(),
     }
 }
+
+/// Returns the ports that the [`spec`] of a backend names.
+pub(super) fn ports(backend: &str) -> Vec<u16> {
+    match backend {
+        "redis" => vec![redis().port()],
+        "redlock" => redlock_nodes().iter().map(RedisServer::port).collect(),
+        "advisory" | "row" => vec![postgres().port()],
+        "etcd" => vec![etcd().port()],
+        "zookeeper" => vec![zookeeper().port()],
+        _ => panic!("the spec of {backend} names no port"),
+    }
+}

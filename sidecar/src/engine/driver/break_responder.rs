@@ -1,6 +1,6 @@
 //! Responds to the requests of other sidecars to break a lease (see [`pawl_lock::breaks`]).
 
-use std::{cmp::Reverse, rc::Rc, time::Duration};
+use std::{cmp::Reverse, collections::VecDeque, rc::Rc, time::Duration};
 
 use pawl_lock::{
     BackendError, FencingToken, HoldId, Key,
@@ -10,21 +10,23 @@ use pawl_lock::{
 use crate::engine::{
     Engine, SlotId,
     operations::request_break::MAX_POLL_INTERVAL,
-    state::{policy_backend::PolicyBackend, query_queues::QueryClass},
+    state::{call_window::CallClass, policy_backend::PolicyBackend},
 };
 
 /// How long the backend keeps a hold for its response to be read. An owner that is alive releases
 /// its broken lease at once, and the response would end with the hold.
 const RESPONSE_LIFETIME: Duration = MAX_POLL_INTERVAL.saturating_mul(5);
+/// How many broken leases are remembered.
+const MAX_RECENT_BREAKS: usize = 16;
 
 /// Follows the backend's hints, one at a time. Never returns.
 pub(super) async fn respond_to_breaks(engine: &Engine, backend: &Rc<PolicyBackend>) {
-    let mut last_response = None;
+    let mut recent = VecDeque::new();
     loop {
         let key = backend.break_hints.next().await;
 
         // The hold's next renewal repeats the hint.
-        if let Err(error) = respond(engine, backend, &key, &mut last_response).await {
+        if let Err(error) = respond(engine, backend, &key, &mut recent).await {
             tracing::debug!(%error, "failed to respond to a request to break a lease");
         }
     }
@@ -33,18 +35,19 @@ pub(super) async fn respond_to_breaks(engine: &Engine, backend: &Rc<PolicyBacken
 /// Reads the request that a hint has announced, executes it, and stores the response. A hint alone
 /// ends no lease (invariant: Mutual exclusion).
 ///
-/// If the write of `last_response` has failed, it is repeated. The request would find no lease a
-/// second time.
+/// A request for one of the `recent` breaks gets the same response again, because it would find no
+/// lease a second time. The first response may not have been stored, or another caller's request
+/// may have replaced it before it was read.
 async fn respond(
     engine: &Engine,
     backend: &Rc<PolicyBackend>,
     key: &Key,
-    last_response: &mut Option<BreakWrite>,
+    recent: &mut VecDeque<BreakWrite>,
 ) -> Result<(), BackendError> {
     if own_hold(engine, backend, key).is_none() {
         return Ok(());
     }
-    let holds = engine.read_breaks(backend, QueryClass::Admitted, key);
+    let holds = engine.read_breaks(backend, CallClass::Admitted, key);
     let holds = holds.await?;
 
     // The slot may have another hold by now.
@@ -59,21 +62,25 @@ async fn respond(
         return Ok(());
     };
 
-    let is_repeat = |last: &BreakWrite| {
-        last.hold == hold && last.note == request.response(last.note.message.clone())
+    let repeated = recent
+        .iter()
+        .find(|it| it.hold == hold && it.note.token == request.token);
+    let message = match repeated {
+        Some(earlier) => earlier.note.message.clone(),
+        None => execute(engine, backend, (slot, key), request.token, reason),
     };
-    let response = last_response.take().filter(is_repeat).unwrap_or_else(|| {
-        let message = execute(engine, backend, (slot, key), request.token, reason);
-        BreakWrite {
-            key: key.clone(),
-            hold,
-            note: request.response(message),
-        }
-    });
+    let response = BreakWrite {
+        key: key.clone(),
+        hold,
+        note: request.response(message),
+    };
+    if repeated.is_none() && matches!(response.note.message, BreakMessage::Broken(_)) {
+        recent.truncate(MAX_RECENT_BREAKS - 1);
+        recent.push_front(response.clone());
+    }
 
-    let response = last_response.insert(response);
     let delays_drain = Rc::clone(&engine.state().break_responses);
-    let written = engine.write_break(backend, QueryClass::Completion, response);
+    let written = engine.write_break(backend, CallClass::Completion, &response);
     let written = written.await;
 
     drop(delays_drain);

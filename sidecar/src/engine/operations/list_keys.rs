@@ -1,10 +1,10 @@
 //! Lists the held keys of a policy, as its backend has them.
 
-use std::time::Duration;
+use std::{rc::Rc, sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use pawl_lock::{
-    BackendError, Key, KeyPrefix,
+    Backend, BackendError, Key, KeyPrefix,
     backend::{KeyPage, ListedKey, status_reasons},
 };
 
@@ -12,7 +12,7 @@ use super::inspect::remote_key_info;
 use crate::{
     engine::{
         Engine, EngineError, KeyInfo, Policy,
-        state::{policy_backend::PolicyBackend, query_queues::QueryClass},
+        state::{call_window::CallClass, policy_backend::PolicyBackend},
     },
     metrics::BackendOperation,
 };
@@ -50,11 +50,11 @@ impl Engine {
     /// sidecar holds. `cursor` is the [`HeldKeys::next_cursor`] of the previous page. A key that is
     /// held throughout is on at least one page.
     ///
-    /// Each call to the backend counts as new work. This method is cancel safe.
+    /// Each page counts as new work. This method is cancel safe.
     ///
     /// # Errors
     /// Returns [`EngineError::Backend`], [`EngineError::LimitReached`],
-    /// [`EngineError::PolicyRefused`] or [`EngineError::PolicyDraining`].
+    /// [`EngineError::Overloaded`], [`EngineError::PolicyRefused`] or [`EngineError::PolicyDraining`].
     pub async fn list_keys(
         &self,
         policy: &Policy,
@@ -62,6 +62,7 @@ impl Engine {
         cursor: Option<String>,
     ) -> Result<HeldKeys, EngineError> {
         let backend = policy.serving_backend()?;
+        backend.check_load(self.clock().now())?;
         let ends_at = self.clock().now().saturating_add(ENOUGH_TIME);
 
         let mut page = HeldKeys {
@@ -87,25 +88,21 @@ impl Engine {
     /// Adds the held keys of the backend's next page to `page`, and advances its cursor.
     async fn extend_page(
         &self,
-        backend: &PolicyBackend,
+        backend: &Rc<PolicyBackend>,
         prefix: &KeyPrefix,
         page: &mut HeldKeys,
     ) -> Result<(), BackendError> {
         let cursor = page.next_cursor.take();
-        let call = backend.opened.client.list_keys(prefix, cursor.as_deref());
+        let prefix = prefix.clone();
+        let call = async move |client: Arc<dyn Backend>| {
+            client.list_keys(&prefix, cursor.as_deref()).await
+        };
         let operation = BackendOperation::Inspect;
         let KeyPage {
             mut keys,
             next_cursor,
         } = self
-            .query(
-                backend,
-                QueryClass::New,
-                None,
-                operation,
-                call,
-                |_| "listed",
-            )
+            .query(backend, CallClass::New, None, operation, call, |_| "listed")
             .await?;
 
         keys.retain(|listed| backend.settings().allows_key_or_base(&listed.key));
@@ -123,12 +120,15 @@ impl Engine {
     /// Returns the state of a listed key, or `None` if it has no holder.
     async fn describe_if_held(
         &self,
-        backend: &PolicyBackend,
+        backend: &Rc<PolicyBackend>,
         ListedKey { key, inspection }: ListedKey,
     ) -> Result<Option<HeldKey>, BackendError> {
         let inspection = match inspection {
             Some(inspection) => Ok(inspection),
-            None => self.inspect_at_backend(backend, &key).await,
+            None => {
+                self.inspect_at_backend(backend, CallClass::Admitted, &key)
+                    .await
+            }
         };
 
         let state = match inspection {

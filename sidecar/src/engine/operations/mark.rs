@@ -1,21 +1,21 @@
 //! Reads and changes the [marks](pawl_lock::mark) of keys. [`super::once`] acquires the leases
 //! whose runs they record.
 
-use std::{rc::Rc, time::Duration};
+use std::{rc::Rc, sync::Arc, time::Duration};
 
 use pawl_lock::{
-    BackendError, HoldId, Instant, Key, LossReason, Occurrence,
+    Backend, HoldId, Instant, Key, LossReason, Occurrence,
     backend::{CallOutcome, RetryAdvice},
     mark::{LastSuccess, Mark, MarkChange, MarkRequest, MarkResponse},
     slot::SlotEvent,
 };
 
-use super::grant::UndeliveredLease;
+use super::{grant::UndeliveredLease, query::Query};
 use crate::{
     engine::{
         AcquireOptions, Engine, EngineError, LeaseId, Policy,
         options::check_keep,
-        state::{ended_leases::LeaseEnd, policy_backend::PolicyBackend, query_queues::QueryClass},
+        state::{call_window::CallClass, ended_leases::LeaseEnd, policy_backend::PolicyBackend},
     },
     metrics::BackendOperation,
 };
@@ -152,11 +152,11 @@ impl Engine {
                 .map_or(MarkChange::Forget, MarkChange::ForgetOccurrence),
         };
         let retry_until = lease.deadline.instant().min(started.saturating_add(wait));
-        let read = || backend.opened.client.read_mark(&key, occurrence.as_ref());
+        let read = || read_mark(&key, occurrence.as_ref());
         let mark = self
             .call_with_retries(
                 &backend,
-                QueryClass::Admitted,
+                CallClass::Admitted,
                 &key,
                 read,
                 |_| "ok",
@@ -199,16 +199,12 @@ impl Engine {
         let backend = policy.serving_backend()?;
         backend.settings().check_key_or_base_allowed(key)?;
 
-        let call = backend.opened.client.read_mark(key, None);
+        backend.check_load(self.clock().now())?;
+
+        let call = read_mark(key, None);
+        let operation = BackendOperation::Mark;
         let mark = self
-            .query(
-                &backend,
-                QueryClass::New,
-                key,
-                BackendOperation::Mark,
-                call,
-                |_| "ok",
-            )
+            .query(&backend, CallClass::New, key, operation, call, |_| "ok")
             .await
             .map_err(|error| backend.wrap_error(self.clock().now(), error.into()))?;
         Ok(mark.map(|mark| mark.last_success))
@@ -217,13 +213,13 @@ impl Engine {
     /// Reads a key's mark, and returns the error for the caller of `occurrence` if that is done.
     pub(super) async fn check_done(
         &self,
-        backend: &PolicyBackend,
-        class: QueryClass,
+        backend: &Rc<PolicyBackend>,
+        class: CallClass,
         key: &Key,
         occurrence: &Occurrence,
         retry_until: Instant,
     ) -> Result<Option<EngineError>, EngineError> {
-        let call = || backend.opened.client.read_mark(key, Some(occurrence));
+        let call = || read_mark(key, Some(occurrence));
         let summarize = |mark: &Option<Mark>| match mark {
             Some(Mark { is_done: true, .. }) => "done",
             _ => "not_done",
@@ -242,19 +238,22 @@ impl Engine {
 
     async fn change_mark(
         &self,
-        backend: &PolicyBackend,
+        backend: &Rc<PolicyBackend>,
         request: &MarkRequest,
         retry_until: Instant,
     ) -> Result<MarkResponse, EngineError> {
-        let call = || backend.opened.client.change_mark(request);
+        let call = || {
+            let request = request.clone();
+            async move |client: Arc<dyn Backend>| client.change_mark(&request).await
+        };
         let summarize = |response: &MarkResponse| match (response, &request.change) {
             (MarkResponse::Applied, MarkChange::Add { .. }) => "written",
             (MarkResponse::Applied, _) => "forgotten",
             (MarkResponse::NotOwner, _) => "not_owner",
         };
         let class = match request.change {
-            MarkChange::Add { .. } => QueryClass::Completion,
-            MarkChange::Forget | MarkChange::ForgetOccurrence(_) => QueryClass::Admitted,
+            MarkChange::Add { .. } => CallClass::Completion,
+            MarkChange::Forget | MarkChange::ForgetOccurrence(_) => CallClass::Admitted,
         };
         self.call_with_retries(backend, class, &request.key, call, summarize, retry_until)
             .await
@@ -263,12 +262,12 @@ impl Engine {
     /// Makes a call for a mark. Retries transient errors with a backoff, as long as the next try
     /// would start before `retry_until`. The outcome of the final error is unknown if that of any
     /// try was.
-    async fn call_with_retries<T, F: Future<Output = Result<T, BackendError>>>(
+    async fn call_with_retries<T: 'static, Q: Query<T>>(
         &self,
-        backend: &PolicyBackend,
-        class: QueryClass,
+        backend: &Rc<PolicyBackend>,
+        class: CallClass,
         key: &Key,
-        call: impl Fn() -> F,
+        call: impl Fn() -> Q,
         summarize: impl Fn(&T) -> &'static str,
         retry_until: Instant,
     ) -> Result<T, EngineError> {
@@ -296,4 +295,10 @@ impl Engine {
             backoff = (backoff * 2).min(MAX_BACKOFF);
         }
     }
+}
+
+fn read_mark(key: &Key, occurrence: Option<&Occurrence>) -> impl Query<Option<Mark>> + use<> {
+    let key = key.clone();
+    let occurrence = occurrence.cloned();
+    async move |client: Arc<dyn Backend>| client.read_mark(&key, occurrence.as_ref()).await
 }

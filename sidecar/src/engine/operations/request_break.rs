@@ -1,11 +1,11 @@
 //! Asks another sidecar to break one of its leases, through the backend (see
 //! [`pawl_lock::breaks`]). `driver/break_responder.rs` has the other side.
 
-use std::time::Duration;
+use std::{rc::Rc, sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, stream::FuturesUnordered};
 use pawl_lock::{
-    BackendError, FencingToken, HoldId, Key,
+    Backend, BackendError, FencingToken, HoldId, Key,
     breaks::{BreakMessage, BreakNote, BreakWrite, BreakableHold, BrokenLease},
     lease::LockMode,
 };
@@ -13,7 +13,7 @@ use pawl_lock::{
 use crate::{
     engine::{
         Engine, EngineError, Policy,
-        state::{policy_backend::PolicyBackend, query_queues::QueryClass},
+        state::{call_window::CallClass, policy_backend::PolicyBackend},
     },
     metrics::BackendOperation,
 };
@@ -55,6 +55,7 @@ impl Engine {
     ) -> Result<BrokenLease, EngineError> {
         let backend = self.state().serving_backend(policy)?;
         backend.settings().check_key_or_base_allowed(key)?;
+        backend.check_load(self.clock().now())?;
         let request = BreakRequest {
             policy,
             key,
@@ -62,7 +63,7 @@ impl Engine {
             reason,
         };
 
-        let holds = self.read_breaks(&backend, QueryClass::New, key).await;
+        let holds = self.read_breaks(&backend, CallClass::New, key).await;
         let holds = holds.map_err(|error| backend.wrap_error(self.clock().now(), error.into()))?;
         let own_holds: Vec<HoldId> = backend
             .slots_of(key)
@@ -152,7 +153,7 @@ impl Engine {
             clock.sleep(interval).await;
             interval = MAX_POLL_INTERVAL.min(interval * 2);
 
-            let holds = self.read_breaks(&backend, QueryClass::Admitted, request.key);
+            let holds = self.read_breaks(&backend, CallClass::Admitted, request.key);
             current = match holds.await {
                 Ok(holds) => {
                     if let Some(result) = find_response(request, hold, stale_revision, &holds) {
@@ -173,7 +174,7 @@ impl Engine {
     /// caller's, in which case a later poll writes this one.
     async fn store_request(
         &self,
-        backend: &PolicyBackend,
+        backend: &Rc<PolicyBackend>,
         request: BreakRequest<'_>,
         hold: &BreakableHold,
     ) -> Result<(), BackendError> {
@@ -190,18 +191,18 @@ impl Engine {
             hold: id,
             note: BreakNote::request(previous, request.token, request.reason),
         };
-        self.write_break(backend, QueryClass::Admitted, &write)
-            .await
+        self.write_break(backend, CallClass::Admitted, &write).await
     }
 
     /// Calls [`pawl_lock::Backend::read_breaks`] as a query.
     pub(crate) async fn read_breaks(
         &self,
-        backend: &PolicyBackend,
-        class: QueryClass,
+        backend: &Rc<PolicyBackend>,
+        class: CallClass,
         key: &Key,
     ) -> Result<Vec<BreakableHold>, BackendError> {
-        let call = backend.opened.client.read_breaks(key);
+        let queried = key.clone();
+        let call = async move |client: Arc<dyn Backend>| client.read_breaks(&queried).await;
         self.query(
             backend,
             class,
@@ -216,11 +217,12 @@ impl Engine {
     /// Calls [`pawl_lock::Backend::write_break`] as a query.
     pub(crate) async fn write_break(
         &self,
-        backend: &PolicyBackend,
-        class: QueryClass,
+        backend: &Rc<PolicyBackend>,
+        class: CallClass,
         write: &BreakWrite,
     ) -> Result<(), BackendError> {
-        let call = backend.opened.client.write_break(write);
+        let written = write.clone();
+        let call = async move |client: Arc<dyn Backend>| client.write_break(&written).await;
         self.query(
             backend,
             class,

@@ -1,38 +1,65 @@
-//! Limits the calls that the slots of one backend have in flight (invariant: Bounded resources).
+//! Decides which calls of one backend are sent, which wait, and which are refused (invariant:
+//! Bounded resources).
 //!
-//! Each [kind of call](CallKind) has its own limit and its own queue. A renewal therefore never
-//! waits behind an acquire, and releases and cleanup make progress however many renewals are due.
-//! A slot has at most one call, so the number of slots bounds the queues.
+//! Renewals have the [`RenewalWindow`], so they never wait behind another call in the sidecar. All
+//! other calls share the [`CallWindow`], by priority. A slot has at most one call, and a query
+//! waits for at most one timeout, which bounds the queues.
 
 use std::{collections::BTreeMap, time::Duration};
 
 use pawl_lock::{
     BackendError, Instant,
-    backend::{BackendProfile, ErrorCategory},
+    backend::BackendProfile,
     slot::{BackendCall, CallId},
 };
+use tokio::sync::oneshot;
 
 use super::{
-    calls::CallKind,
+    call_window::{CallClass, CallEnd, CallWindow, Place},
     renewal_window::{RenewalSample, RenewalWindow},
 };
-use crate::engine::SlotId;
+use crate::engine::{OverloadCause, SlotId};
 
-/// While renewals are slow, new acquires are refused if more acquires and releases are in flight.
-const MAX_COMPETING_CALLS: usize = 8;
+/// The queue in which a call waits.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub(crate) enum Lane {
+    Renewal,
+    Window(CallClass),
+}
 
-/// Returns the error for a call that has expired in its queue. `has_progress` says whether others
-/// of its kind have succeeded meanwhile. If so, the cause is the load and not the backend.
-pub(crate) fn queue_timeout_error(has_progress: bool) -> BackendError {
-    let error = BackendError::not_applied(
-        ErrorCategory::Unavailable,
-        "the request was not sent, because too many requests to the backend are pending",
-    );
-    if has_progress {
-        error.with_reason(BackendError::QUEUE_TOO_LONG)
-    } else {
-        error
+impl Lane {
+    /// All lanes, the most urgent first.
+    pub(crate) const ALL: [Self; 4] = [
+        Self::Renewal,
+        Self::Window(CallClass::Completion),
+        Self::Window(CallClass::Admitted),
+        Self::Window(CallClass::New),
+    ];
+
+    pub(crate) const fn of(call: &BackendCall) -> Self {
+        match call {
+            BackendCall::Renew(_) => Self::Renewal,
+            BackendCall::Release(_) | BackendCall::Abandon(_) => {
+                Self::Window(CallClass::Completion)
+            }
+            BackendCall::Acquire(_) => Self::Window(CallClass::New),
+        }
     }
+
+    const fn index(self) -> usize {
+        match self {
+            Self::Renewal => 0,
+            Self::Window(class) => 1 + class as usize,
+        }
+    }
+}
+
+/// The permission to send one call. It must be returned with [`CallQueues::finish`].
+#[derive(Debug)]
+#[must_use]
+pub(crate) enum Ticket {
+    Renewal { started_at: Instant },
+    Window(Place),
 }
 
 /// A call that a slot has requested, and that has not been sent yet.
@@ -45,94 +72,124 @@ pub(crate) struct RequestedCall {
     pub(crate) timeout: Duration,
 }
 
+/// A call that waits for its turn.
+#[derive(Debug)]
+pub(crate) enum QueuedCall {
+    Slot(RequestedCall),
+    /// A call that belongs to no slot. Its caller sends it, once it has received the ticket.
+    Query(oneshot::Sender<Result<Ticket, BackendError>>),
+}
+
 /// The call queues of one backend.
 #[derive(Debug)]
 pub(crate) struct CallQueues {
-    /// One queue for each kind, in the order of [`CallKind::ALL`].
-    queues: [CallQueue; CallKind::ALL.len()],
-    /// Sets the limit of the queue for renewals.
-    renewal_window: RenewalWindow,
+    /// The queued calls of each lane, by the instant at which they expire and a sequence number.
+    queues: [BTreeMap<(Instant, u64), Box<QueuedCall>>; Lane::ALL.len()],
     last_sequence: u64,
-    /// When a call last succeeded.
+    renewal_window: RenewalWindow,
+    renewals_in_flight: usize,
+    window: CallWindow,
+    /// The shortest timeout of a recent acquire or renewal, and until when it counts.
+    shortest_timeout: (Duration, Instant),
     last_success_at: Instant,
-}
-
-#[derive(Debug)]
-struct CallQueue {
-    in_flight: usize,
-    max_in_flight: usize,
-    /// When a call of this kind last succeeded.
-    last_success_at: Instant,
-    /// The queued calls, by the instant at which they expire and a unique sequence number.
-    queued: BTreeMap<(Instant, u64), Box<RequestedCall>>,
 }
 
 impl CallQueues {
     pub(crate) fn new(profile: &BackendProfile) -> Self {
-        let queues = CallKind::ALL.map(|kind| CallQueue {
-            in_flight: 0,
-            max_in_flight: match kind {
-                CallKind::Renew => profile.max_renewals,
-                CallKind::Release | CallKind::Acquire => profile.max_calls,
-                // Every lost hold is abandoned, which must not cause the loss of further holds.
-                CallKind::Abandon => profile.max_calls.div_ceil(4),
-            },
-            last_success_at: Instant::default(),
-            queued: BTreeMap::new(),
-        });
-
         Self {
-            queues,
-            renewal_window: RenewalWindow::new(profile.min_renewals, profile.max_renewals),
+            queues: Default::default(),
             last_sequence: 0,
+            renewal_window: RenewalWindow::new(profile.min_renewals, profile.max_renewals),
+            renewals_in_flight: 0,
+            // A lock cycle has two calls.
+            window: CallWindow::new(2 * profile.max_calls),
+            shortest_timeout: Default::default(),
             last_success_at: Instant::default(),
         }
     }
 
-    /// Counts a new call as in flight and returns `true`, unless it has to be queued.
-    pub(crate) fn try_start(&mut self, kind: CallKind) -> bool {
-        let queue = &mut self.queues[kind as usize];
-        let has_room = queue.in_flight < queue.max_in_flight && queue.queued.is_empty();
-        queue.in_flight += usize::from(has_room);
-        has_room
+    /// Returns the ticket for a new call, unless the call has to be queued.
+    pub(crate) fn try_start(&mut self, now: Instant, lane: Lane) -> Option<Ticket> {
+        let is_next = self.queues[lane.index()].is_empty();
+        (is_next && self.has_room(now, lane)).then(|| self.issue_ticket(now, lane))
     }
 
-    /// Records that a call in flight has finished.
+    fn has_room(&self, now: Instant, lane: Lane) -> bool {
+        match lane {
+            Lane::Renewal => self.renewals_in_flight < self.renewal_window.size(),
+            Lane::Window(class) => self
+                .window
+                .has_room(now, class, self.has_renewal_in_flight()),
+        }
+    }
+
+    fn issue_ticket(&mut self, now: Instant, lane: Lane) -> Ticket {
+        match lane {
+            Lane::Renewal => {
+                self.renewals_in_flight += 1;
+                Ticket::Renewal { started_at: now }
+            }
+            Lane::Window(class) => {
+                let is_renewing = self.has_renewal_in_flight();
+                Ticket::Window(self.window.enter(now, class, is_renewing))
+            }
+        }
+    }
+
+    /// Records the timeout of an acquire or a renewal. A lease with a shorter ttl than its
+    /// policy's needs a shorter queue at the server. It is renewed within two such timeouts.
+    pub(crate) fn record_timeout(&mut self, now: Instant, timeout: Duration) {
+        let (shortest, until) = self.shortest_timeout;
+        if timeout <= shortest || until <= now {
+            self.shortest_timeout = (timeout, now.saturating_add(timeout * 2));
+        }
+    }
+
+    /// Returns the ticket of a call that has ended at `now`.
     pub(crate) fn finish(
         &mut self,
         now: Instant,
-        kind: CallKind,
-        started_at: Instant,
-        is_success: bool,
+        ticket: Ticket,
+        end: CallEnd,
         call_timeout: Duration,
     ) {
-        let queue = &mut self.queues[kind as usize];
-        if kind == CallKind::Renew && (is_success || started_at < self.last_success_at) {
-            let sample = RenewalSample {
-                started_at,
-                is_success,
-                in_flight: queue.in_flight,
-            };
-            self.renewal_window.record(now, sample, call_timeout);
-            queue.max_in_flight = self.renewal_window.size();
+        let is_success = matches!(end, CallEnd::Succeeded | CallEnd::Local);
+        match ticket {
+            Ticket::Renewal { started_at } => {
+                if is_success || started_at < self.last_success_at {
+                    let sample = RenewalSample {
+                        started_at,
+                        is_success,
+                        in_flight: self.renewals_in_flight,
+                    };
+                    self.renewal_window.record(now, sample, call_timeout);
+                }
+                if end == CallEnd::Succeeded {
+                    self.window.record_response(started_at);
+                }
+                self.renewals_in_flight -= 1;
+            }
+            Ticket::Window(place) => {
+                let timeout = match self.shortest_timeout {
+                    (shortest, until) if now < until => shortest.min(call_timeout),
+                    _ => call_timeout,
+                };
+                self.window.leave(now, place, end, timeout);
+            }
         }
 
-        queue.in_flight -= 1;
         if is_success {
-            queue.last_success_at = now;
             self.last_success_at = now;
         }
     }
 
     /// Queues a call, which fails if it has not been sent by `expires_at`.
-    pub(crate) fn push(&mut self, call: RequestedCall, expires_at: Instant) {
+    pub(crate) fn push(&mut self, lane: Lane, call: QueuedCall, expires_at: Instant) {
         self.last_sequence += 1;
-        self.queues[CallKind::of(&call.call) as usize]
-            .queued
-            .insert((expires_at, self.last_sequence), Box::new(call));
+        self.queues[lane.index()].insert((expires_at, self.last_sequence), Box::new(call));
     }
 
-    /// Removes an unexpired call of this kind if there is room for it, and counts it as in flight.
+    /// Removes an unexpired call of this lane if there is room for it, and issues its ticket.
     ///
     /// The call that expires first is sent first. The exception is a renewal whose response would
     /// probably be too late, which waits until no other one is left. If every renewal were sent
@@ -140,82 +197,100 @@ impl CallQueues {
     pub(crate) fn start_next(
         &mut self,
         now: Instant,
-        kind: CallKind,
+        lane: Lane,
         call_timeout: Duration,
-    ) -> Option<RequestedCall> {
-        let queue = &mut self.queues[kind as usize];
-        if queue.in_flight >= queue.max_in_flight {
+    ) -> Option<(QueuedCall, Ticket)> {
+        if !self.has_room(now, lane) {
             return None;
         }
 
-        let earliest_expiry = match kind {
-            CallKind::Renew => now.saturating_add(self.renewal_window.margin(call_timeout)),
-            _ => now,
+        let earliest_expiry = match lane {
+            Lane::Renewal => now.saturating_add(self.renewal_window.margin(call_timeout)),
+            Lane::Window(_) => now,
         };
-        let expiring_after = |instant| queue.queued.range((instant, u64::MAX)..);
+        let queue = &mut self.queues[lane.index()];
+        let expiring_after = |instant| queue.range((instant, u64::MAX)..);
         let in_time = expiring_after(earliest_expiry).next();
         let (&key, _) = in_time.or_else(|| expiring_after(now).next_back())?;
 
-        let call = queue.queued.remove(&key)?;
-        queue.in_flight += 1;
-        Some(*call)
+        let call = queue.remove(&key)?;
+        Some((*call, self.issue_ticket(now, lane)))
     }
 
-    /// Removes a call of this kind that has expired in the queue.
-    pub(crate) fn take_expired(&mut self, now: Instant, kind: CallKind) -> Option<RequestedCall> {
-        let first = self.queues[kind as usize].queued.first_entry()?;
+    /// Removes a call of this lane that has expired in the queue.
+    pub(crate) fn take_expired(&mut self, now: Instant, lane: Lane) -> Option<QueuedCall> {
+        let first = self.queues[lane.index()].first_entry()?;
         let (expires_at, _) = *first.key();
         (expires_at <= now).then(|| *first.remove())
     }
 
-    /// Returns whether a call of this kind has succeeded after `instant`.
-    pub(crate) fn has_succeeded_since(&self, kind: CallKind, instant: Instant) -> bool {
-        self.queues[kind as usize].last_success_at > instant
+    /// Returns whether a call like those of this lane has succeeded after `instant`.
+    pub(crate) fn has_progress_since(&self, lane: Lane, instant: Instant) -> bool {
+        let last_success_at = match lane {
+            Lane::Renewal => self.last_success_at,
+            Lane::Window(class) => self.window.last_success_at(class),
+        };
+        last_success_at > instant
     }
 
-    /// Returns when the first queued call expires, or `None` if no call is queued.
-    pub(crate) fn next_expiry(&self) -> Option<Instant> {
-        let first_keys = self
-            .queues
-            .iter()
-            .filter_map(|queue| queue.queued.keys().next());
-        first_keys.map(|(expires_at, _)| *expires_at).min()
+    /// Returns when a queued call expires or may be sent as a probe, or `None` if none is queued.
+    pub(crate) fn next_wakeup(&self) -> Option<Instant> {
+        let wakeups = Lane::ALL.into_iter().filter_map(|lane| {
+            let &(expires_at, _) = self.queues[lane.index()].keys().next()?;
+            let probe_at = match lane {
+                Lane::Renewal => None,
+                Lane::Window(class) => self.window.probe_at(class),
+            };
+            Some(probe_at.map_or(expires_at, |at| at.min(expires_at)))
+        });
+        wakeups.min()
     }
 
     /// Returns whether a renewal has been sent, and has neither got its response nor timed out.
     pub(crate) const fn has_renewal_in_flight(&self) -> bool {
-        self.queues[CallKind::Renew as usize].in_flight > 0
+        self.renewals_in_flight > 0
     }
 
-    /// Returns whether a new acquire would endanger the renewals, although the backend responds.
-    pub(crate) fn is_overloaded(&self, now: Instant, call_timeout: Duration) -> bool {
+    /// Returns how many calls other than renewals may be in flight.
+    pub(crate) const fn window_size(&self) -> usize {
+        self.window.capacity.window()
+    }
+
+    /// Returns why new work must be refused, although the backend responds.
+    pub(crate) fn overload(&self, now: Instant, call_timeout: Duration) -> Option<OverloadCause> {
         // A backend that has stopped responding is unreachable instead of overloaded.
         if now.saturating_since(self.last_success_at) >= call_timeout {
-            return false;
+            return None;
+        }
+        if self.are_renewals_behind(now) {
+            let latency = self.renewal_window.high_latency(now, call_timeout);
+            return Some(latency.map_or(OverloadCause::Sidecar, OverloadCause::SlowRenewals));
         }
 
-        // At the server, renewals wait behind the other calls that are in flight.
-        let other_calls: usize = [CallKind::Acquire, CallKind::Release]
-            .map(|kind| self.queues[kind as usize].in_flight)
-            .iter()
-            .sum();
-        let is_competing = self.renewal_window.is_slow(now) && other_calls > MAX_COMPETING_CALLS;
+        // Leave half of the time for the calls that follow from the queued ones, such as releases.
+        let pace = self.window.capacity.saturated_pace(now)?;
+        let queued: usize = self.queues[1..].iter().map(BTreeMap::len).sum();
+        let wait = pace.saturating_mul(u32::try_from(queued).unwrap_or(u32::MAX));
+        let first = self.queues[Lane::Window(CallClass::New).index()]
+            .keys()
+            .next();
+        let time_left = first.map_or(call_timeout, |(at, _)| at.saturating_since(now));
 
-        is_competing || self.are_renewals_behind(now)
-    }
-
-    /// Returns how long the backend takes for a renewal, if that can explain an overload.
-    pub(crate) fn high_latency(&self, now: Instant, call_timeout: Duration) -> Option<Duration> {
-        self.renewal_window.high_latency(now, call_timeout)
+        let is_behind = wait > call_timeout / 2 || time_left < call_timeout / 2;
+        is_behind.then_some(OverloadCause::SaturatedServer(pace))
     }
 
     /// Returns whether a renewal is still queued while less than half of its ttl is left.
     fn are_renewals_behind(&self, now: Instant) -> bool {
-        let renewals = &self.queues[CallKind::Renew as usize].queued;
+        let renewals = &self.queues[Lane::Renewal.index()];
         let Some(((hold_deadline, _), first)) = renewals.first_key_value() else {
             return false;
         };
-        let BackendCall::Renew(request) = &first.call else {
+        let QueuedCall::Slot(RequestedCall {
+            call: BackendCall::Renew(request),
+            ..
+        }) = &**first
+        else {
             return false;
         };
 
@@ -230,6 +305,8 @@ mod tests {
     use pawl_lock::{HoldId, Key, Ttl, backend::AbandonRequest, lease::LockMode};
 
     use super::*;
+
+    const LANE: Lane = Lane::Window(CallClass::Completion);
 
     fn abandon_call(id: u64) -> RequestedCall {
         let request = AbandonRequest {
@@ -251,14 +328,18 @@ mod tests {
         let at = |seconds| Instant::default().saturating_add(Duration::from_secs(seconds));
         let mut queues = CallQueues::new(&BackendProfile::MEMORY);
         for (id, expires_at) in [(1, at(1)), (2, at(2)), (3, at(3))] {
-            queues.push(abandon_call(id), expires_at);
+            queues.push(LANE, QueuedCall::Slot(abandon_call(id)), expires_at);
         }
 
-        let mut start_next = || queues.start_next(at(2), CallKind::Abandon, Duration::ZERO);
-        assert_eq!(start_next().unwrap().id, CallId(3));
+        let id = |call| match call {
+            QueuedCall::Slot(call) => call.id.0,
+            QueuedCall::Query(_) => unreachable!(),
+        };
+        let mut start_next = || queues.start_next(at(2), LANE, Duration::ZERO);
+        assert_eq!(id(start_next().unwrap().0), 3);
         assert!(start_next().is_none());
 
-        let expired = std::iter::from_fn(|| queues.take_expired(at(2), CallKind::Abandon));
-        assert!(expired.map(|call| call.id.0).eq([1, 2]));
+        let expired = std::iter::from_fn(|| queues.take_expired(at(2), LANE));
+        assert!(expired.map(id).eq([1, 2]));
     }
 }

@@ -21,7 +21,7 @@ use pawl_lock::{
 };
 use tokio::task::coop::unconstrained;
 
-use super::{mailbox::Wakeups, policy_backend::PolicyBackend};
+use super::{call_queues::Ticket, mailbox::Wakeups, policy_backend::PolicyBackend};
 use crate::{engine::SlotId, metrics::BackendOperation};
 
 /// Identifies a call by the instant at which it times out and a unique sequence number.
@@ -37,9 +37,6 @@ pub(crate) enum CallKind {
 }
 
 impl CallKind {
-    /// All kinds, the most urgent first.
-    pub(crate) const ALL: [Self; 4] = [Self::Renew, Self::Release, Self::Abandon, Self::Acquire];
-
     pub(crate) const fn of(call: &BackendCall) -> Self {
         match call {
             BackendCall::Renew(_) => Self::Renew,
@@ -83,6 +80,7 @@ pub(crate) struct InFlightCall {
     pub(crate) backend: Rc<PolicyBackend>,
     pub(crate) kind: CallKind,
     pub(crate) started_at: Instant,
+    pub(crate) ticket: Ticket,
     response: LocalBoxFuture<'static, CallResponse>,
     waker: Arc<CallWaker>,
 }
@@ -108,7 +106,7 @@ impl CallTable {
         &mut self,
         (slot, id): (SlotId, CallId),
         backend: &Rc<PolicyBackend>,
-        call: BackendCall,
+        (call, ticket): (BackendCall, Ticket),
         now: Instant,
         deadline: Instant,
     ) -> InFlightCall {
@@ -122,6 +120,7 @@ impl CallTable {
             backend: Rc::clone(backend),
             kind,
             started_at: now,
+            ticket,
             // Opt out of tokio's cooperative scheduling. Otherwise a task that has used up its
             // budget would see `Pending` for a response that has arrived, and could report a
             // timeout.

@@ -58,7 +58,7 @@ impl RenewalWindow {
     }
 
     /// Returns whether a recent renewal took more than half of the call timeout.
-    pub(super) fn is_slow(&self, now: Instant) -> bool {
+    fn is_slow(&self, now: Instant) -> bool {
         now < self.slow_until
     }
 

@@ -235,7 +235,7 @@ fn a_forget_whose_first_response_was_lost_has_an_unknown_outcome() {
 fn finished_runs_are_marked_while_new_work_is_refused() {
     with_harness(SPEC, async |harness| {
         let start_run = |number| harness.acquire_now(&format!("run/{number}"), run_of("x", 0));
-        let runs: Vec<_> = (0..8).map(|number| start_run(number).unwrap()).collect();
+        let runs: Vec<_> = (0..4).map(|number| start_run(number).unwrap()).collect();
         let latency = Duration::from_millis(300);
         harness.set_latency(BackendOperation::Mark, latency);
 
@@ -257,7 +257,7 @@ fn finished_runs_are_marked_while_new_work_is_refused() {
         assert!(marks.await.iter().all(Result::is_ok));
         assert_eq!(harness.engine.clock().now(), sent);
 
-        harness.advance_secs(4).await;
+        harness.advance_secs(8).await;
         let errors: Vec<_> = flood
             .await
             .unwrap()
@@ -271,7 +271,7 @@ fn finished_runs_are_marked_while_new_work_is_refused() {
                 EngineError::LimitReached {
                     limit: LimitKind::Calls,
                     ..
-                }
+                } | EngineError::Overloaded { .. }
             );
             assert!(is_limit, "{error:?}");
         }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use pawl_lock::{backend::BackendProfile, lease::LockMode, token::TOKENS_PER_MILLISECOND};
 
+use super::floods::overload;
 use super::harness::{
     Harness, ScriptedResponse, key, poll_once, run_tasks, settings, wait_secs, with_harness,
 };
@@ -49,7 +50,7 @@ fn acquires_that_hang_delay_neither_renewals_nor_releases() {
         harness.advance(Duration::from_millis(500)).await;
 
         let sent = harness.script.calls(BackendOperation::Acquire);
-        assert_eq!(sent, (leases.len() + MAX_CALLS) as u64);
+        assert!(sent < MAX_CALLS as u64, "{sent}");
         assert_eq!(harness.script.calls(BackendOperation::Renew), 1);
         assert_eq!(harness.holder_count("held/0").await, 0);
 
@@ -69,7 +70,7 @@ fn acquires_that_hang_delay_neither_renewals_nor_releases() {
 fn the_deadline_of_a_queued_acquire_counts_from_when_it_is_sent() {
     with_harness(SPEC, async |harness| {
         harness.set_latency(BackendOperation::Acquire, Duration::from_secs(1));
-        let mut waiters: Vec<_> = (0..=MAX_CALLS)
+        let mut waiters: Vec<_> = (0..8)
             .map(|number| harness.begin_acquire(&number.to_string(), AcquireOptions::default()))
             .collect();
 
@@ -103,29 +104,15 @@ fn new_acquires_are_refused_while_renewals_are_behind_and_no_lease_is_lost() {
     });
 }
 
-/// With so few leases, no renewal is ever queued in the sidecar.
 #[test]
-fn while_renewals_are_slow_only_their_own_backend_admits_few_acquires() {
+fn an_overloaded_backend_refuses_only_its_own_new_work() {
     with_harness(SPEC, async |harness| {
         harness.apply_policies(vec![settings("p", SPEC), settings("other", SPEC)]);
-        let _leases = grant_many(&harness, 1);
-        harness.set_latency(BackendOperation::Renew, Duration::from_millis(1_200));
-        harness.set_latency(BackendOperation::Acquire, Duration::from_millis(1_200));
-        harness.advance_secs(5).await;
+        let _acquires = overload(&harness).await;
 
-        let results: Vec<_> = (0..MAX_CALLS)
-            .map(|number| harness.begin_acquire(&number.to_string(), AcquireOptions::default()))
-            .collect();
-        let admitted = results.iter().filter(|result| result.is_ok()).count();
-        assert!((1..MAX_CALLS / 8).contains(&admitted), "{admitted}");
-        assert!(is_shedding(&harness));
-
-        let refusal = results
-            .into_iter()
-            .find_map(Result::err)
-            .unwrap()
-            .to_string();
-        assert!(refusal.contains("the backend takes 1s"), "{refusal}");
+        let refusal = harness.begin_acquire("new", AcquireOptions::default());
+        let refusal = refusal.unwrap_err().to_string();
+        assert!(refusal.contains("the backend completes only"), "{refusal}");
         assert!(!refusal.contains("CPU"), "{refusal}");
 
         let other = harness.engine.find_policy("other").unwrap();

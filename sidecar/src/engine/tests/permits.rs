@@ -414,7 +414,7 @@ fn a_waiter_that_was_admitted_is_not_refused_at_a_later_step() {
 }
 
 #[test]
-fn a_slow_renewal_does_not_empty_the_queue() {
+fn an_overload_does_not_empty_the_queue() {
     let spec = "{backend: {memory: {}}, lease: {ttl: 10s}}";
     with_harness(spec, async |harness| {
         let leases = take_all(&harness, 16).await;
@@ -423,19 +423,9 @@ fn a_slow_renewal_does_not_empty_the_queue() {
             waiters.push(start_waiter(&harness, permits(16, 30)).await);
         }
 
-        // New work is refused while renewals are slow and compete with many other calls.
-        harness.set_latency(BackendOperation::Renew, Duration::from_millis(1_300));
-        harness.advance_secs(5).await;
-        harness.set_latency(BackendOperation::Acquire, Duration::from_secs(1));
-        let others = (0..64).map(|number| {
-            let options = AcquireOptions::default();
-            let key = key(&number.to_string());
-            harness
-                .engine
-                .begin_acquire(&harness.policy(), key, options)
-        });
-        let others: Vec<_> = others.collect();
-        assert!(matches!(others[63], Err(EngineError::Overloaded { .. })));
+        let _acquires = super::floods::overload(&harness).await;
+        let refused = harness.begin_acquire("new", AcquireOptions::default());
+        assert!(matches!(refused, Err(EngineError::Overloaded { .. })));
 
         harness.release(&leases[0].lease_id).await.unwrap();
         harness.finish(waiters.remove(0)).await.unwrap();

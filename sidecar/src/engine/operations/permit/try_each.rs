@@ -15,10 +15,7 @@ use pawl_lock::{
 use rand::seq::SliceRandom as _;
 
 use super::{PermitAcquire, PermitResult, most_relevant, refusal_reason};
-use crate::{
-    engine::{EngineError, HolderInfo, state::query_queues::QueryClass},
-    metrics::BackendOperation,
-};
+use crate::engine::{EngineError, HolderInfo, state::call_window::CallClass};
 
 /// How many permits are inspected together at first, and the factor by which that grows. A
 /// semaphore with room thus costs few calls, and a full one at most three round trips.
@@ -111,16 +108,9 @@ impl PermitAcquire {
         }
 
         let backend = self.policy.serving_backend().ok()?;
-        let call = backend.opened.client.inspect(key);
-        let operation = BackendOperation::Inspect;
-        let query = self.engine.query(
-            &backend,
-            QueryClass::Admitted,
-            key,
-            operation,
-            call,
-            |_| "ok",
-        );
+        let query = self
+            .engine
+            .inspect_at_backend(&backend, CallClass::Admitted, key);
 
         // After an error, the try reports that error or overcomes it.
         refusal_from(key, query.await.ok()?)
