@@ -269,6 +269,12 @@ impl SimulatedPod {
         self.proxies.iter().for_each(|proxy| proxy.set_fault(fault));
     }
 
+    pub(super) fn limit_requests(&self, bytes_per_second: Option<u32>) {
+        for proxy in &self.proxies {
+            proxy.limit_requests(bytes_per_second);
+        }
+    }
+
     /// Returns the ports that the pod's proxies listen on.
     pub(super) fn ports(&self) -> impl Iterator<Item = u16> {
         self.proxies.iter().map(TcpProxy::port)

@@ -10,7 +10,7 @@ use tokio::{
 
 use super::{
     harness::{BackendServers, NemesisHarness, PolicyEdit, SimulatedPod},
-    overload::{flood, wait_for_turn},
+    overload::{SLOW_SERVER_BYTES_PER_SECOND, flood, wait_for_turn},
     plan::{BackendSetup, Fault, NO_SIDECAR, RoundPlan, SIDECAR_COUNT},
     round::{LeakedLease, RoundContext, to_micros},
 };
@@ -143,7 +143,11 @@ impl NemesisHarness {
             Fault::WipeOneServer => block_in_place(|| self.servers.wipe(sidecar..=sidecar)),
             Fault::WipeAllServers => block_in_place(|| self.servers.wipe(0..=usize::MAX)),
             Fault::FlushAllServers => block_in_place(|| self.servers.flush()),
-            Fault::Overload => flood(pod.sidecar.api, beyond_ttl).await,
+            Fault::Overload => {
+                pod.limit_requests(Some(SLOW_SERVER_BYTES_PER_SECOND));
+                flood(pod.sidecar.api, beyond_ttl * 2).await;
+                pod.limit_requests(None);
+            }
             Fault::CrashServer | Fault::IsolateServer | Fault::RevokeLeases => {
                 self.servers.inject_member_fault(fault, beyond_ttl).await;
             }

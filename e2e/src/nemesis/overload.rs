@@ -1,4 +1,4 @@
-//! Floods a sidecar with new work, which must cost none of its leases.
+//! Floods a sidecar with new work while its servers are slow, which must cost none of its leases.
 
 use std::{env::current_exe, fs::File, io, net::SocketAddr, time::Duration};
 
@@ -9,12 +9,15 @@ use tokio::time::{sleep, timeout};
 use super::operation::PLAIN_POLICY;
 use crate::http::{GrantedLease, HttpConnection, HttpError};
 
-/// The number of callers. It exceeds every backend's limit of calls in flight.
+/// The rate at which each server takes the flooded sidecar's requests. That is about a hundred
+/// requests a second: enough for the renewals, and a fraction of the flood.
+pub(super) const SLOW_SERVER_BYTES_PER_SECOND: u32 = 40_000;
+/// The number of callers. A slow server needs longer for their requests than a call may take.
 const CALLERS: u32 = 200;
 /// The pause of a caller between two requests, which leaves the machine some time for the rest.
 const PAUSE: Duration = Duration::from_millis(500);
 
-/// Sends inspections, lists and runs of fresh keys to a sidecar for `duration`.
+/// Sends inspections, lists, acquires and runs of fresh keys to a sidecar for `duration`.
 pub(super) async fn flood(address: SocketAddr, duration: Duration) {
     let callers = (0..CALLERS).map(async |caller| {
         loop {
@@ -41,13 +44,15 @@ async fn send_request(address: SocketAddr, caller: u32) -> Result<(), HttpError>
     let (method, path, body) = match caller % 20 {
         0 => (Method::GET, "/v1/locks".to_owned(), ""),
         1..5 => (Method::POST, format!("/v1/once/{key}"), r#"{"keep":"1s"}"#),
+        5..10 => (Method::POST, format!("/v1/locks/{key}"), ""),
         _ => (Method::GET, format!("/v1/locks/{key}"), ""),
     };
 
     let mut connection = HttpConnection::open(address).await?;
     let (status, response) = connection.send(method, &path, body).await?;
     if let Some(lease) = GrantedLease::parse(&response).filter(|_| status == StatusCode::OK) {
-        let path = format!("/v1/leases/{}?done=true", lease.id);
+        let query = if body.is_empty() { "" } else { "?done=true" };
+        let path = format!("/v1/leases/{}{query}", lease.id);
         connection.send(Method::DELETE, &path, "").await?;
     }
     Ok(())

@@ -79,7 +79,7 @@ pub enum Fault {
     WipeAllServers,
     /// All keys are deleted from the running servers, whose connections stay open.
     FlushAllServers,
-    /// A sidecar is flooded with inspections, lists and runs of fresh keys for more than a ttl.
+    /// A sidecar is flooded with new work for more than two ttls, while its servers are slow.
     Overload,
     /// One server process receives SIGKILL and then recovers from the crash. In a cluster, the
     /// leader or a primary is killed.
