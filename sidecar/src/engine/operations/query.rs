@@ -101,7 +101,7 @@ impl Engine {
         let (sender, receiver) = oneshot::channel();
         let expires_at = now.saturating_add(backend.call_timeout());
         self.state()
-            .queue_call(backend, lane, QueuedCall::Query(sender), expires_at);
+            .queue_call(now, backend, lane, QueuedCall::Query(sender), expires_at);
 
         let mut queued = QueuedQuery {
             engine: self,

@@ -16,6 +16,7 @@ use tokio::sync::oneshot;
 
 use super::{
     call_window::{CallClass, CallEnd, CallWindow, Place},
+    capacity::CallTimeouts,
     renewal_window::{RenewalSample, RenewalWindow},
 };
 use crate::engine::{OverloadCause, SlotId};
@@ -80,11 +81,17 @@ pub(crate) enum QueuedCall {
     Query(oneshot::Sender<Result<Ticket, BackendError>>),
 }
 
+#[derive(Debug)]
+struct QueueItem {
+    call: QueuedCall,
+    queued_at: Instant,
+}
+
 /// The call queues of one backend.
 #[derive(Debug)]
 pub(crate) struct CallQueues {
     /// The queued calls of each lane, by the instant at which they expire and a sequence number.
-    queues: [BTreeMap<(Instant, u64), Box<QueuedCall>>; Lane::ALL.len()],
+    queues: [BTreeMap<(Instant, u64), Box<QueueItem>>; Lane::ALL.len()],
     last_sequence: u64,
     renewal_window: RenewalWindow,
     renewals_in_flight: usize,
@@ -170,11 +177,15 @@ impl CallQueues {
                 self.renewals_in_flight -= 1;
             }
             Ticket::Window(place) => {
-                let timeout = match self.shortest_timeout {
+                let shortest = match self.shortest_timeout {
                     (shortest, until) if now < until => shortest.min(call_timeout),
                     _ => call_timeout,
                 };
-                self.window.leave(now, place, end, timeout);
+                let timeouts = CallTimeouts {
+                    default: call_timeout,
+                    shortest,
+                };
+                self.window.leave(now, place, end, timeouts);
             }
         }
 
@@ -184,9 +195,13 @@ impl CallQueues {
     }
 
     /// Queues a call, which fails if it has not been sent by `expires_at`.
-    pub(crate) fn push(&mut self, lane: Lane, call: QueuedCall, expires_at: Instant) {
+    pub(crate) fn push(&mut self, now: Instant, lane: Lane, call: QueuedCall, expires_at: Instant) {
         self.last_sequence += 1;
-        self.queues[lane.index()].insert((expires_at, self.last_sequence), Box::new(call));
+        let item = Box::new(QueueItem {
+            call,
+            queued_at: now,
+        });
+        self.queues[lane.index()].insert((expires_at, self.last_sequence), item);
     }
 
     /// Removes an unexpired call of this lane if there is room for it, and issues its ticket.
@@ -213,15 +228,15 @@ impl CallQueues {
         let in_time = expiring_after(earliest_expiry).next();
         let (&key, _) = in_time.or_else(|| expiring_after(now).next_back())?;
 
-        let call = queue.remove(&key)?;
-        Some((*call, self.issue_ticket(now, lane)))
+        let item = queue.remove(&key)?;
+        Some((item.call, self.issue_ticket(now, lane)))
     }
 
     /// Removes a call of this lane that has expired in the queue.
     pub(crate) fn take_expired(&mut self, now: Instant, lane: Lane) -> Option<QueuedCall> {
         let first = self.queues[lane.index()].first_entry()?;
         let (expires_at, _) = *first.key();
-        (expires_at <= now).then(|| *first.remove())
+        (expires_at <= now).then(|| first.remove().call)
     }
 
     /// Returns whether a call like those of this lane has succeeded after `instant`.
@@ -271,12 +286,10 @@ impl CallQueues {
         let pace = self.window.capacity.saturated_pace(now)?;
         let queued: usize = self.queues[1..].iter().map(BTreeMap::len).sum();
         let wait = pace.saturating_mul(u32::try_from(queued).unwrap_or(u32::MAX));
-        let first = self.queues[Lane::Window(CallClass::New).index()]
-            .keys()
-            .next();
-        let time_left = first.map_or(call_timeout, |(at, _)| at.saturating_since(now));
+        let new_work = &self.queues[Lane::Window(CallClass::New).index()];
+        let first_queued_at = new_work.values().next().map_or(now, |item| item.queued_at);
 
-        let is_behind = wait > call_timeout / 2 || time_left < call_timeout / 2;
+        let is_behind = wait.max(now.saturating_since(first_queued_at)) > call_timeout / 2;
         is_behind.then_some(OverloadCause::SaturatedServer(pace))
     }
 
@@ -289,7 +302,7 @@ impl CallQueues {
         let QueuedCall::Slot(RequestedCall {
             call: BackendCall::Renew(request),
             ..
-        }) = &**first
+        }) = &first.call
         else {
             return false;
         };
@@ -328,7 +341,7 @@ mod tests {
         let at = |seconds| Instant::default().saturating_add(Duration::from_secs(seconds));
         let mut queues = CallQueues::new(&BackendProfile::MEMORY);
         for (id, expires_at) in [(1, at(1)), (2, at(2)), (3, at(3))] {
-            queues.push(LANE, QueuedCall::Slot(abandon_call(id)), expires_at);
+            queues.push(at(0), LANE, QueuedCall::Slot(abandon_call(id)), expires_at);
         }
 
         let id = |call| match call {

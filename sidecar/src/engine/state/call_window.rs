@@ -5,11 +5,11 @@
 //! times out keeps its place, because the server may still have it. Such places are freed once a
 //! later call gets a response, or finds the connection gone.
 
-use std::{collections::BTreeSet, time::Duration};
+use std::collections::BTreeSet;
 
 use pawl_lock::{BackendError, Instant, backend::ErrorCategory};
 
-use super::capacity::{CallSample, Capacity, MIN_WINDOW, SAFE_BURST};
+use super::capacity::{CallSample, CallTimeouts, Capacity, MIN_WINDOW, SAFE_BURST};
 
 /// The call timeout is divided by this for the time between two probes. A probe is a call that is
 /// sent without room, because only a response can show that there is room again.
@@ -56,7 +56,8 @@ pub(crate) struct Place {
     sequence: u64,
     class: CallClass,
     started_at: Instant,
-    /// The number of places that were taken at that time, including this one.
+    /// The number of pending calls at that time, including this one. Those that had timed out may
+    /// have been done long before, and so prove no capacity.
     in_flight: usize,
     is_behind_renewal: bool,
 }
@@ -153,14 +154,20 @@ impl CallWindow {
             sequence: self.last_sequence,
             class,
             started_at: now,
-            in_flight: self.pending.len() + self.unanswered,
+            in_flight: self.pending.len(),
             is_behind_renewal: is_renewing,
         }
     }
 
     /// Returns the place of a call that has ended at `now`.
     #[expect(clippy::needless_pass_by_value, reason = "a place is returned once")]
-    pub(super) fn leave(&mut self, now: Instant, place: Place, end: CallEnd, timeout: Duration) {
+    pub(super) fn leave(
+        &mut self,
+        now: Instant,
+        place: Place,
+        end: CallEnd,
+        timeouts: CallTimeouts,
+    ) {
         let has_overtaken = self.pending.first() != Some(&place.sequence);
         self.pending.remove(&place.sequence);
 
@@ -169,7 +176,7 @@ impl CallWindow {
         if end == CallEnd::Local {
             return;
         }
-        let probe_interval = timeout / PROBE_INTERVAL_DIVISOR;
+        let probe_interval = timeouts.default / PROBE_INTERVAL_DIVISOR;
         usage.next_probe_at = place.started_at.saturating_add(probe_interval);
 
         if end == CallEnd::TimedOut {
@@ -193,7 +200,7 @@ impl CallWindow {
                 has_overtaken,
                 had_company: place.is_behind_renewal || self.pending.len() >= MIN_WINDOW,
             };
-            self.capacity.record(now, sample, timeout);
+            self.capacity.record(now, sample, timeouts);
         }
     }
 

@@ -18,11 +18,20 @@ const INITIAL_WINDOW: usize = 4;
 pub(super) const MIN_WINDOW: usize = 2;
 /// How many calls are sent on the strength of evidence that may be outdated or partial.
 pub(super) const SAFE_BURST: usize = 8;
-/// The call timeout is divided by this for the time that calls may queue at the server. A renewal
-/// can take several requests, each of which waits that long.
+/// The shortest timeout is divided by this for the time that calls may queue at the server. A
+/// renewal can take several requests, each of which waits that long.
 const QUEUE_DELAY_DIVISOR: u32 = 10;
 /// A response within the queue delay divided by this cannot have waited behind slow calls.
 const FAST_RESPONSE_DIVISOR: u32 = 10;
+
+/// The timeouts of a backend's calls.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct CallTimeouts {
+    /// That of the policy's ttl.
+    pub(super) default: Duration,
+    /// That of the shortest ttl in use, which needs the shortest queue at the server.
+    pub(super) shortest: Duration,
+}
 
 /// A successful call.
 #[derive(Clone, Copy, Debug)]
@@ -76,7 +85,7 @@ impl Capacity {
     }
 
     /// Records a call that has succeeded at `now`.
-    pub(super) fn record(&mut self, now: Instant, sample: CallSample, call_timeout: Duration) {
+    pub(super) fn record(&mut self, now: Instant, sample: CallSample, timeouts: CallTimeouts) {
         let latency = now.saturating_since(sample.started_at);
         let has_slowed_down = latency > self.idle_latency * 3 / 2;
         let pace = latency / u32::try_from(sample.in_flight).unwrap_or(u32::MAX);
@@ -90,10 +99,10 @@ impl Capacity {
             self.pace = pace;
         }
 
-        let queue_delay = call_timeout / QUEUE_DELAY_DIVISOR;
-        let target = (self.idle_latency * 2 + queue_delay).min(call_timeout / 2);
+        let queue_delay = timeouts.shortest / QUEUE_DELAY_DIVISOR;
+        let target = (self.idle_latency * 2 + queue_delay).min(timeouts.default / 2);
         if latency > target * 3 / 4 {
-            self.record_slow_response(now, sample.started_at, call_timeout);
+            self.record_slow_response(now, sample.started_at, timeouts.default);
         }
 
         let proven = target.as_nanos() / pace.as_nanos().max(1);
@@ -156,7 +165,11 @@ mod tests {
             has_overtaken: false,
             had_company: false,
         };
-        capacity.record(at(end_ms), sample, TIMEOUT);
+        let timeouts = CallTimeouts {
+            default: TIMEOUT,
+            shortest: TIMEOUT,
+        };
+        capacity.record(at(end_ms), sample, timeouts);
     }
 
     #[test]

@@ -221,6 +221,33 @@ fn calls_that_nobody_waits_for_any_more_keep_their_places() {
 }
 
 #[test]
+fn a_steady_stream_of_calls_that_time_out_builds_no_backlog() {
+    with_harness(SPEC, async |harness| {
+        let server = slow_down(&harness, 4 * STEP);
+        for number in 0..10 * STEPS_PER_SECOND {
+            tokio::task::spawn_local(send(harness.clone(), Request::ShortCycle, number));
+            harness.advance(STEP).await;
+            assert!(server.backlog() < Duration::from_secs(1), "{number}");
+        }
+    });
+}
+
+#[test]
+fn a_short_ttl_does_not_throttle_a_distant_server() {
+    with_harness(SPEC, async |harness| {
+        let round_trip = 2 * STEP;
+        harness.set_latency(BackendOperation::Inspect, round_trip);
+        let options = AcquireOptions {
+            ttl: Some(Ttl::MIN.as_duration()),
+            ..AcquireOptions::default()
+        };
+        let _lease = harness.acquire_now("short", options).unwrap();
+
+        assert!(count_round_trips(&harness, round_trip, 1_000).await <= 12);
+    });
+}
+
+#[test]
 fn new_readers_of_held_keys_are_new_work() {
     with_harness(SPEC, async |harness| {
         let outcomes = flood_slow_server(&harness, 100, STEP, Request::SharedCycle).await;
