@@ -438,7 +438,7 @@ paths:
       tags: [leases]
       summary: Break the lease of a hung holder
       description: |
-        Can be sent to any sidecar of the policy. If another one has the lease, the call waits up to a ttl for its
+        Can be sent to any sidecar of the policy. If another one has the lease, the call waits up to two ttls for its
         response. The key stays closed until the last expiry that the holder was sent, or until it releases the lease,
         and then for `lease.lockDelay`.
       requestBody:
@@ -1049,6 +1049,7 @@ components:
               owner: { $ref: "#/components/schemas/Owner" }
               fencingToken: { $ref: "#/components/schemas/FencingToken" }
               heldForMs: { $ref: "#/components/schemas/Millis" }
+        omittedLeases: { description: How many leases are left out of `leases`., type: integer, minimum: 0 }
         limit: { type: integer, minimum: 0 }
         policies: { type: array, items: { $ref: "#/components/schemas/PolicyName" } }
         hint: { description: Advice for people who write the request by hand., type: string }

@@ -6,7 +6,7 @@ use std::{
     time::Duration,
 };
 
-use pawl_lock::{Instant, Key};
+use pawl_lock::{FencingToken, Instant, Key, breaks::is_older_than};
 use serde_json::{Value, json};
 
 use crate::{
@@ -61,7 +61,6 @@ pub(crate) struct BreakArgs {
 pub(crate) fn break_lease(BreakOptions { args, sidecar }: &BreakOptions) -> Result<(), CliError> {
     let sidecar = SidecarClient::new(sidecar)?;
     sidecar.report_location();
-    let asked_at = clock::now();
     let state = find_held_key(&sidecar, &args.key)?;
     let seen_at = clock::now();
 
@@ -69,19 +68,25 @@ pub(crate) fn break_lease(BreakOptions { args, sidecar }: &BreakOptions) -> Resu
     let is_local = state["local"] == true;
     let is_shared = state["mode"] == "shared";
     let holder = match (args.select(&holders, token_of, describe_holder), args.token) {
-        (Ok(holder), _) => holder.clone(),
+        // The backend has one entry for each sidecar, which says nothing about its shared leases.
+        (_, None) if !is_local && is_shared => None,
+        (_, Some(token)) if !is_local && is_shared => Some(json!({ "fencingToken": token })),
+        (Ok(holder), _) => Some(holder.clone()),
         // The backend lists one token for each sidecar, which may have leases with others.
-        (Err(_), Some(token)) if !is_local || is_shared => json!({ "fencingToken": token }),
+        (Err(_), Some(token)) if !is_local || is_shared => Some(json!({ "fencingToken": token })),
         (Err(error), _) => return Err(error),
     };
-    args.confirm(&describe_holder(&holder))?;
+    if let Some(holder) = &holder {
+        args.confirm(&describe_holder(holder))?;
+    }
 
     let mut granted_before = None;
     if !is_local {
-        print_stderr("waiting for the holder's sidecar, which can take up to the lease's ttl");
+        print_stderr(
+            "waiting for the holder's sidecar, which can take up to twice the lease's ttl",
+        );
         thread::sleep(clock::time_until(seen_at.saturating_add(AGE_TOLERANCE)));
-        // For a shared key, a sidecar that has only just joined may respond too.
-        granted_before = Some(if is_shared { asked_at } else { clock::now() });
+        granted_before = Some(clock::now());
     }
 
     let call = BreakCall {
@@ -90,10 +95,12 @@ pub(crate) fn break_lease(BreakOptions { args, sidecar }: &BreakOptions) -> Resu
         timeout: response_timeout(&holders),
         granted_before,
     };
+    // No lease has the lowest token, so a request for it only makes each sidecar list its leases.
+    let holder = holder.unwrap_or_else(|| json!({ "fencingToken": FencingToken::MIN.get() }));
     match call.break_shown_lease(&holder) {
         Ok(response) => print_stdout(describe_break(&args.key, &response, is_shared)),
         // The lease is gone, as the user wanted.
-        Err(CliError::NotBroken(problem)) if problem["reason"].is_string() => {
+        Err(CliError::NotBroken(problem)) if problem["code"] == "no_lease" => {
             print_stdout(plain_text(&problem["detail"]))
         }
         Err(error) => Err(error),
@@ -129,11 +136,11 @@ fn find_held_key(sidecar: &SidecarClient<'_>, key: &Key) -> Result<Value, CliErr
     Ok(state)
 }
 
-/// Returns how long to wait for a break, which takes up to a ttl at another sidecar. A holder that
-/// is being renewed has at least a third of its ttl left.
+/// Returns how long to wait for a break, which takes up to two ttls at another sidecar. A holder
+/// that is being renewed has at least a third of its ttl left.
 fn response_timeout(holders: &[Value]) -> Duration {
     let remaining = holders.iter().map(|it| millis(&it["expiresInMs"])).max();
-    RESPONSE_TIMEOUT.saturating_add(remaining.unwrap_or_default().saturating_mul(3))
+    RESPONSE_TIMEOUT.saturating_add(remaining.unwrap_or_default().saturating_mul(6))
 }
 
 /// What the requests of one `pawl break` have in common.
@@ -150,8 +157,8 @@ impl BreakCall<'_> {
     /// Breaks the lease that `holder` stands for.
     ///
     /// For another sidecar, the user was shown the token of a lease that may since have been
-    /// followed by others. That sidecar then lists its current leases, and the one to break is that
-    /// which is older than the first request.
+    /// followed by others, or nothing if the key is shared. That sidecar then lists its current
+    /// leases, and the selected one is broken if it is older than the first request.
     fn break_shown_lease(&self, holder: &Value) -> Result<Value, CliError> {
         let (problem, granted_before) = match self.send(holder) {
             Err(CliError::NotBroken(problem))
@@ -171,8 +178,9 @@ impl BreakCall<'_> {
         let waited = clock::now().saturating_since(granted_before);
 
         let leases: Vec<Value> = array_items(&problem["leases"]).cloned().collect();
-        let lease = self.args.select(&leases, token_of, describe_holder)?;
-        if !is_older_than(lease, waited) {
+        let selected = self.args.select(&leases, token_of, describe_holder);
+        let lease = selected.map_err(|error| count_omitted_leases(error, &problem))?;
+        if !is_older_than(millis(&lease["heldForMs"]), waited) {
             return Err(CliError::Failed(format!(
                 "broke no lease: {} is now held by {}, which may have been granted after the \
                  request; to break that lease, add --token {}",
@@ -197,11 +205,15 @@ impl BreakCall<'_> {
     }
 }
 
-/// Returns whether another sidecar's lease is certainly older than `waited`. This compares two
-/// durations, and allows for clocks whose rates differ by 1 %.
-fn is_older_than(lease: &Value, waited: Duration) -> bool {
-    let age = millis(&lease["heldForMs"]);
-    age.saturating_sub(age / 100) > waited
+/// Adds to an error that ends with a list of leases how many the sidecar has left out.
+fn count_omitted_leases(mut error: CliError, problem: &Value) -> CliError {
+    if let CliError::Usage(message) | CliError::Failed(message) = &mut error
+        && let Some(omitted @ 1..) = problem["omittedLeases"].as_u64()
+    {
+        *message =
+            format!("{message}\n  and {omitted} more, which `pawl list` shows on their hosts");
+    }
+    error
 }
 
 fn describe_break(key: &Key, response: &Value, is_shared: bool) -> String {

@@ -4,9 +4,10 @@
 //! may end it. Any other one stores a request in the hold's [`BreakNote`], and polls until the
 //! holder's sidecar has replaced it with a response. The note ends with its hold.
 //!
-//! A request names one lease by its fencing token, so it cannot hit a later one, however late it
-//! is read. The server knows only a hold's first token. If that lease has ended, the response lists
-//! the hold's current leases with their ages, and a second request can name one of them.
+//! A request names one lease by its fencing token, and hits only a lease that was granted before
+//! the request was stored. That is certain for the token that the server has, and for one that an
+//! earlier response has listed. For any other token, the response lists the hold's current leases
+//! with their ages, and a second request can name one of them.
 
 use std::{fmt, str::FromStr, time::Duration};
 
@@ -53,10 +54,12 @@ pub enum BreakMessage {
     },
     /// The lease has been broken.
     Broken(BrokenLease),
-    /// The hold has no lease with that token.
+    /// The hold has no lease with that token that is certainly older than the request.
     NotFound {
-        /// The oldest leases that it has instead, at most [`MAX_REPORTED_LEASES`].
+        /// At most [`MAX_REPORTED_LEASES`] of its leases: any with that token, and the oldest.
         leases: Vec<ReportedLease>,
+        /// How many further leases it has.
+        omitted: usize,
     },
 }
 
@@ -117,6 +120,12 @@ pub struct BreakWrite {
 #[error("expected a revision, a comma and percent-encoded JSON")]
 pub struct InvalidNoteError;
 
+/// Returns whether a lease whose age another machine has reported is certainly older than `waited`.
+/// This compares two durations, and allows for clocks whose rates differ by 1 %.
+pub fn is_older_than(held_for: Duration, waited: Duration) -> bool {
+    held_for.saturating_sub(held_for / 100) > waited
+}
+
 impl BreakNote {
     /// Creates the request that follows a hold's `previous` note.
     pub fn request(previous: Option<&Self>, token: FencingToken, reason: &str) -> Self {
@@ -137,6 +146,14 @@ impl BreakNote {
             revision: self.revision.saturating_add(1),
             token: self.token,
             message,
+        }
+    }
+
+    /// Returns whether the note is a response that lists a lease with this token.
+    pub fn lists(&self, token: FencingToken) -> bool {
+        match &self.message {
+            BreakMessage::NotFound { leases, .. } => leases.iter().any(|it| it.token == token),
+            _ => false,
         }
     }
 
@@ -201,6 +218,7 @@ mod tests {
                 token: FencingToken::try_new(2049).unwrap(),
                 held_for: Duration::from_millis(30),
             }],
+            omitted: 3,
         });
         let second_request = BreakNote::request(Some(&not_found), token, "r");
         let broken = second_request.response(BreakMessage::Broken(BrokenLease {
@@ -215,7 +233,7 @@ mod tests {
             ),
             (
                 not_found,
-                r#"2,{"token":2048,"kind":"notFound","leases":[{"owner":"job%207","token":2049,"heldForMs":30}]}"#,
+                r#"2,{"token":2048,"kind":"notFound","leases":[{"owner":"job%207","token":2049,"heldForMs":30}],"omitted":3}"#,
             ),
             (
                 broken,

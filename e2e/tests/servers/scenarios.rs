@@ -64,6 +64,8 @@ macro_rules! break_tests {
     ($backend:literal) => {
         scenario_tests!($backend:
             breaks::a_hung_lease_is_broken_from_another_sidecar,
+            breaks::a_lease_past_its_reported_expiry_is_reported_as_broken,
+            breaks::one_of_several_shared_leases_must_be_selected,
             breaks::a_run_is_broken_without_a_running_sidecar,
             breaks::a_break_waits_until_a_dead_holder_has_expired,
         );

@@ -72,8 +72,9 @@ pub enum EngineError {
         /// The requested key.
         key: Key,
     },
-    /// A lease was to be broken, but the key is held with another token.
-    #[error("did not break the lease: {key} is no longer held with token {}", token.get())]
+    /// A lease was to be broken, but the key is held with another token, or with one that may have
+    /// been granted after the request.
+    #[error("{}", describe_other_lease(key, *token, leases))]
     OtherLease {
         /// The requested key.
         key: Key,
@@ -81,6 +82,8 @@ pub enum EngineError {
         token: FencingToken,
         /// The leases that another sidecar has reported instead.
         leases: Vec<ReportedLease>,
+        /// How many further leases there are.
+        omitted: usize,
     },
     /// A lease of another sidecar was to be broken, but its hold ended without a response.
     #[error("{}", describe_end_before_break(key, *has_expired))]
@@ -209,6 +212,18 @@ pub enum EngineError {
         /// How long the caller should wait before it retries.
         retry_after: Duration,
     },
+}
+
+fn describe_other_lease(key: &Key, token: FencingToken, leases: &[ReportedLease]) -> String {
+    let cause = if leases.iter().any(|lease| lease.token == token) {
+        "may have been granted after the request"
+    } else {
+        "is no longer held"
+    };
+    format!(
+        "did not break the lease: {key} {cause} with token {}",
+        token.get()
+    )
 }
 
 fn describe_end_before_break(key: &Key, has_expired: bool) -> String {

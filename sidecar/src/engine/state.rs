@@ -11,12 +11,12 @@ use pawl_kit::clock::Clock;
 use pawl_lock::{Owner, PolicyName, slot::SlotAction};
 
 use super::{
-    EngineError, EngineLimits,
+    EngineError, EngineLimits, SlotId,
     shutdown::OnTerm,
     state::{
         broadcasts::BroadcastQueue, calls::CallTable, lease_table::LeaseTable, mailbox::Wakeups,
-        policy::Policy, policy_backend::PolicyBackend, slots::SlotTable, timers::TimerQueue,
-        waiters::WaiterTable,
+        policy::Policy, policy_backend::PolicyBackend, postponed_releases::PostponedRelease,
+        slots::SlotTable, timers::TimerQueue, waiters::WaiterTable,
     },
 };
 
@@ -33,6 +33,7 @@ pub(super) mod lease_table;
 pub(super) mod mailbox;
 pub(super) mod policy;
 pub(super) mod policy_backend;
+pub(super) mod postponed_releases;
 mod renewal_window;
 pub(super) mod slot_usage;
 pub(super) mod slots;
@@ -58,9 +59,8 @@ pub(crate) struct EngineState {
     pub(crate) congested_backends: Vec<Rc<PolicyBackend>>,
     /// Backends that were just opened. The driver starts a supervisor for each.
     pub(crate) new_backends: Vec<Rc<PolicyBackend>>,
-    /// Has a clone for each response to a break that is being written. A drain waits for those,
-    /// because the sidecar of `pawl run --backend` exits as soon as its lease is broken.
-    pub(crate) break_responses: Rc<()>,
+    /// The slots whose holds must stay at the backend, because they carry the response to a break.
+    pub(crate) postponed_releases: BTreeMap<SlotId, PostponedRelease>,
     pub(crate) lifecycle: EngineLifecycle,
     /// A buffer for the actions that slots return. It is reused so that handling an event does not
     /// allocate.
@@ -100,7 +100,7 @@ impl EngineState {
             calls: CallTable::new(Arc::clone(&wakeups)),
             congested_backends: Vec::new(),
             new_backends: Vec::new(),
-            break_responses: Rc::default(),
+            postponed_releases: BTreeMap::new(),
             lifecycle: EngineLifecycle::Serving,
             actions: Vec::new(),
             wakeups,

@@ -98,18 +98,16 @@ impl Slot {
         Some(hold.attempt.id)
     }
 
-    /// Lets an exclusive hold serve no further lease, and makes the backend keep it until
-    /// `keep_until` even if it is released sooner. The driver must send an event afterwards.
+    /// Lets an exclusive hold serve no further lease. The driver must send an event afterwards.
     ///
     /// A shared hold is not sealed. Its other leases may last for ever, and would keep all new ones
     /// out.
-    pub fn seal_hold(&mut self, keep_until: Instant) {
+    pub fn seal_hold(&mut self) {
         if let SlotPhase::Holding(hold) = &mut self.phase
             && hold.attempt.mode == LockMode::Exclusive
         {
             hold.leases_served = TOKENS_PER_MILLISECOND;
             hold.is_retained = false;
-            hold.attempt.min_hold_until = hold.attempt.min_hold_until.max(keep_until);
         }
     }
 

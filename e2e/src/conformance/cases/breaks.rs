@@ -26,7 +26,10 @@ fn request(token: BackendToken) -> BreakNote {
 }
 
 fn response(request: &BreakNote) -> BreakNote {
-    request.response(BreakMessage::NotFound { leases: Vec::new() })
+    request.response(BreakMessage::NotFound {
+        leases: Vec::new(),
+        omitted: 0,
+    })
 }
 
 async fn read(sidecar: &BackendHandle, key: &Key) -> Vec<BreakableHold> {

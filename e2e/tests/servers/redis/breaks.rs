@@ -1,6 +1,9 @@
-//! What `pawl break` does if the holder's sidecar sees a request late.
+//! What `pawl break` does if the lease ends before the holder's sidecar sees the request.
 
-use std::time::Duration;
+use std::{
+    io::{self, Write as _},
+    time::Duration,
+};
 
 use pawl_e2e::{
     harness::wait_for,
@@ -10,7 +13,7 @@ use pawl_e2e::{
         requests::{acquire, call, redis_spec, start_redis},
     },
 };
-use pawl_fixtures::cli::{CliFixture, MEMORY_BACKEND};
+use pawl_fixtures::cli::{CliFixture, MEMORY_BACKEND, TestProcess, pawl_binary};
 
 use crate::scenarios::breaks::{queue_successor, start_break};
 
@@ -46,4 +49,25 @@ async fn a_lease_that_is_granted_after_the_request_is_not_broken() {
     );
     command.assert_exit_with(1, &advice);
     assert_eq!(call(&holder, "GET", &second, "").await.status, 200);
+}
+
+#[tokio::test]
+async fn a_lease_that_is_released_before_the_confirmation_counts_as_a_success() {
+    let server = start_redis(&[]);
+    let (holder, on_call) = start_sidecars(&server).await;
+    let fixture = CliFixture::new(MEMORY_BACKEND);
+    let (lease, _) = acquire(&holder, "k", "").await;
+
+    // `script` provides the terminal that a confirmation needs.
+    let (input, mut keyboard) = io::pipe().unwrap();
+    let line = format!(r#""$PAWL" break --reason r --sidecar {} k"#, on_call.url());
+    let mut script = fixture.command("script");
+    script.args(["-qec", &line, "/dev/null"]);
+    let mut command = TestProcess::start(script.env("PAWL", pawl_binary()).stdin(input));
+    command.wait_for_output("break this lease?");
+
+    assert_eq!(call(&holder, "DELETE", &lease, "").await.status, 204);
+    writeln!(keyboard, "y").unwrap();
+
+    command.assert_exit_with(0, "no lease holds the key");
 }

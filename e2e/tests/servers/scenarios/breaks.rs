@@ -9,7 +9,9 @@ use pawl_e2e::{
         requests::{acquire, call, send_request},
     },
 };
-use pawl_fixtures::cli::{CliFixture, EXIT_LOST, MEMORY_BACKEND, TestProcess, now, pawl_binary};
+use pawl_fixtures::cli::{
+    CliFixture, EXIT_LOST, EXIT_USAGE, MEMORY_BACKEND, TestProcess, now, pawl_binary,
+};
 
 use super::{
     private_sidecars::backend_url, shared_keys::start_two_sidecars, shared_servers::environment,
@@ -66,6 +68,49 @@ pub(crate) async fn a_hung_lease_is_broken_from_another_sidecar(backend: &str) {
     assert_eq!(loss["reason"], "broken", "{loss}");
     acquire(&on_call, &key, r#"{"wait":"20s"}"#).await;
     assert!(now() >= expires_at, "{key} was granted before the expiry");
+}
+
+/// The release of such a lease is due as soon as it is broken.
+pub(crate) async fn a_lease_past_its_reported_expiry_is_reported_as_broken(backend: &str) {
+    let [holder, on_call] = start_two_sidecars(backend).await;
+    let fixture = CliFixture::new(MEMORY_BACKEND);
+
+    for mode in ["exclusive", "shared"] {
+        let key = format!("{backend}/overdue/{mode}");
+        let (lease, _) = acquire(&holder, &key, &format!(r#"{{"mode":"{mode}"}}"#)).await;
+        // Polling the lease would report a later expiry each time.
+        let state = call(&holder, "GET", &lease, "").await.body;
+        let expires_in = Duration::from_millis(state["expiresInMs"].as_u64().unwrap());
+        tokio::time::sleep(expires_in).await;
+
+        start_break(&fixture, &on_call, &key).assert_exit_with(0, "broke the lease");
+    }
+}
+
+pub(crate) async fn one_of_several_shared_leases_must_be_selected(backend: &str) {
+    let [holder, on_call] = start_two_sidecars(backend).await;
+    let fixture = CliFixture::new(MEMORY_BACKEND);
+    let key = format!("{backend}/readers");
+    let mut leases = Vec::new();
+    for _ in 0..10 {
+        leases.push(acquire(&holder, &key, r#"{"mode":"shared","wait":"20s"}"#).await);
+    }
+
+    let refusal = start_break(&fixture, &on_call, &key).assert_exit(EXIT_USAGE);
+    let (hung, token) = leases.remove(0);
+    for text in ["with --token", &format!("token {token}"), "and 2 more"] {
+        assert!(refusal.contains(text), "{refusal}");
+    }
+
+    let selection = format!("--token {token} {key}");
+    start_break(&fixture, &on_call, &selection).assert_exit_with(0, "broke the lease");
+    assert_eq!(
+        call(&holder, "GET", &hung, "").await.body["reason"],
+        "broken"
+    );
+    for (lease, _) in &leases {
+        assert_eq!(call(&holder, "GET", lease, "").await.status, 200);
+    }
 }
 
 pub(crate) async fn a_run_is_broken_without_a_running_sidecar(backend: &str) {

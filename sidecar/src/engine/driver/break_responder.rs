@@ -1,23 +1,23 @@
 //! Responds to the requests of other sidecars to break a lease (see [`pawl_lock::breaks`]).
 
-use std::{cmp::Reverse, collections::VecDeque, rc::Rc, time::Duration};
+use std::{collections::VecDeque, rc::Rc, time::Duration};
 
 use pawl_lock::{
     BackendError, FencingToken, HoldId, Key,
-    breaks::{BreakMessage, BreakWrite, MAX_REPORTED_LEASES, ReportedLease},
+    breaks::{BreakMessage, BreakNote, BreakWrite, MAX_REPORTED_LEASES, ReportedLease},
 };
 
 use crate::engine::{
     Engine, SlotId,
-    operations::request_break::MAX_POLL_INTERVAL,
+    operations::request_break::{MAX_POLL_INTERVAL, truncate_leases},
     state::{call_window::CallClass, policy_backend::PolicyBackend},
 };
 
-/// How long the backend keeps a hold for its response to be read. An owner that is alive releases
-/// its broken lease at once, and the response would end with the hold.
+/// How long a hold stays at the backend after its response is written, so that this can be read.
+/// The release of a broken lease may be due at once, and the response would end with the hold.
 const RESPONSE_LIFETIME: Duration = MAX_POLL_INTERVAL.saturating_mul(5);
-/// How many broken leases are remembered.
-const MAX_RECENT_BREAKS: usize = 16;
+/// How many responses are remembered.
+const MAX_RECENT_RESPONSES: usize = 64;
 
 /// Follows the backend's hints, one at a time. Never returns.
 pub(super) async fn respond_to_breaks(engine: &Engine, backend: &Rc<PolicyBackend>) {
@@ -34,10 +34,6 @@ pub(super) async fn respond_to_breaks(engine: &Engine, backend: &Rc<PolicyBacken
 
 /// Reads the request that a hint has announced, executes it, and stores the response. A hint alone
 /// ends no lease (invariant: Mutual exclusion).
-///
-/// A request for one of the `recent` breaks gets the same response again, because it would find no
-/// lease a second time. The first response may not have been stored, or another caller's request
-/// may have replaced it before it was read.
 async fn respond(
     engine: &Engine,
     backend: &Rc<PolicyBackend>,
@@ -55,37 +51,54 @@ async fn respond(
         return Ok(());
     };
     let stored = holds.into_iter().find(|stored| stored.id == Some(hold));
-    let Some(request) = stored.and_then(|stored| stored.note) else {
+    let Some((stored_token, request)) = stored.and_then(|it| Some((it.token, it.note?))) else {
         return Ok(());
     };
     let BreakMessage::Request { reason } = &request.message else {
         return Ok(());
     };
 
-    let repeated = recent
+    let mut earlier = recent
         .iter()
-        .find(|it| it.hold == hold && it.note.token == request.token);
-    let message = match repeated {
-        Some(earlier) => earlier.note.message.clone(),
-        None => execute(engine, backend, (slot, key), request.token, reason),
+        .filter(|it| it.hold == hold)
+        .map(|it| &it.note);
+    let repeated = earlier.clone().find(|note| responds_to(note, &request));
+    let message = if let Some(repeated) = repeated {
+        repeated.message.clone()
+    } else {
+        // Any other lease may have been granted after the request was stored.
+        let predates_request = request.token == stored_token.first()
+            || earlier.any(|note| note.revision < request.revision && note.lists(request.token));
+        let reason = predates_request.then_some(reason.as_str());
+        execute(engine, backend, (slot, key), request.token, reason)
     };
     let response = BreakWrite {
         key: key.clone(),
         hold,
         note: request.response(message),
     };
-    if repeated.is_none() && matches!(response.note.message, BreakMessage::Broken(_)) {
-        recent.truncate(MAX_RECENT_BREAKS - 1);
+    if !recent.contains(&response) {
+        recent.truncate(MAX_RECENT_RESPONSES - 1);
         recent.push_front(response.clone());
     }
 
-    let delays_drain = Rc::clone(&engine.state().break_responses);
     let written = engine.write_break(backend, CallClass::Completion, &response);
     let written = written.await;
 
-    drop(delays_drain);
-    engine.state().wakeups.driver.wake();
+    if matches!(response.note.message, BreakMessage::Broken(_)) {
+        let read_by = engine.clock().now().saturating_add(RESPONSE_LIFETIME);
+        engine.state().postpone_release(slot, read_by);
+    }
     written
+}
+
+/// Returns whether an earlier response of the hold also answers `request`.
+///
+/// That response may not have been stored, or another caller's request may have replaced it before
+/// it was read. A second execution would not find the broken lease, or would list later ones.
+fn responds_to(earlier: &BreakNote, request: &BreakNote) -> bool {
+    let is_broken = matches!(earlier.message, BreakMessage::Broken(_));
+    earlier.token == request.token && (is_broken || earlier.revision > request.revision)
 }
 
 fn own_hold(engine: &Engine, backend: &PolicyBackend, key: &Key) -> Option<(SlotId, HoldId)> {
@@ -94,23 +107,19 @@ fn own_hold(engine: &Engine, backend: &PolicyBackend, key: &Key) -> Option<(Slot
     Some((slot, hold))
 }
 
-/// Seals the slot's hold, and breaks its lease with this token. Returns the response.
+/// Seals the slot's hold, and breaks its lease with this token. If there is no such lease, or no
+/// `reason` to break it, this lists the leases instead. Returns the response.
 fn execute(
     engine: &Engine,
     backend: &Rc<PolicyBackend>,
     (slot, key): (SlotId, &Key),
     token: FencingToken,
-    reason: &str,
+    reason: Option<&str>,
 ) -> BreakMessage {
     let now = engine.clock().now();
     let mut state = engine.state();
-    let keep_until = now.saturating_add(RESPONSE_LIFETIME);
-    state.slots.seal_hold(slot, keep_until);
+    state.slots.seal_hold(slot);
     state.settle(now);
-
-    if let Ok(broken) = state.break_lease(now, backend, key, token, reason) {
-        return BreakMessage::Broken(broken);
-    }
 
     let mut leases: Vec<ReportedLease> = state
         .lease_summaries(now, slot)
@@ -120,7 +129,18 @@ fn execute(
             held_for: lease.held_for,
         })
         .collect();
-    leases.sort_by_key(|lease| Reverse(lease.held_for));
-    leases.truncate(MAX_REPORTED_LEASES);
-    BreakMessage::NotFound { leases }
+
+    if let Some(reason) = reason
+        && leases.iter().any(|lease| lease.token == token)
+    {
+        // The write may wait in its queue for one timeout, and then take another.
+        let written_by = now.saturating_add(backend.call_timeout() * 2);
+        state.postpone_release(slot, written_by.saturating_add(RESPONSE_LIFETIME));
+        if let Ok(broken) = state.break_lease(now, backend, key, token, reason) {
+            return BreakMessage::Broken(broken);
+        }
+    }
+
+    let omitted = truncate_leases(&mut leases, token, MAX_REPORTED_LEASES);
+    BreakMessage::NotFound { leases, omitted }
 }

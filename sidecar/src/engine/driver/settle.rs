@@ -52,7 +52,7 @@ impl EngineState {
                     call,
                     timeout,
                 };
-                self.start_call(now, call);
+                self.start_or_postpone_call(now, call);
             }
             SlotAction::Grant { waiter, grant } => self.handle_grant(now, slot, waiter, &grant),
             SlotAction::Refuse { waiter, refusal } => {
@@ -108,6 +108,7 @@ impl EngineState {
             };
             match timer {
                 TimerKind::SlotTick(id) => self.slots.push_tick(id),
+                TimerKind::ResumeRelease(id) => self.resume_release(now, id),
                 TimerKind::RenewAcquiredKeys(waiter) => self.renew_acquired_keys(now, waiter),
                 TimerKind::BackendSwitchTimeout(policy) => {
                     self.handle_backend_switch_timeout(now, &policy);

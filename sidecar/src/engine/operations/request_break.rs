@@ -1,12 +1,15 @@
 //! Asks another sidecar to break one of its leases, through the backend (see
 //! [`pawl_lock::breaks`]). `driver/break_responder.rs` has the other side.
 
-use std::{rc::Rc, sync::Arc, time::Duration};
+use std::{cmp::Reverse, rc::Rc, sync::Arc, time::Duration};
 
-use futures::{StreamExt as _, stream::FuturesUnordered};
+use futures::{StreamExt as _, stream};
 use pawl_lock::{
-    Backend, BackendError, FencingToken, HoldId, Key,
-    breaks::{BreakMessage, BreakNote, BreakWrite, BreakableHold, BrokenLease},
+    Backend, BackendError, FencingToken, HoldId, Instant, Key,
+    breaks::{
+        BreakMessage, BreakNote, BreakWrite, BreakableHold, BrokenLease, ReportedLease,
+        is_older_than,
+    },
     lease::LockMode,
 };
 
@@ -24,8 +27,10 @@ const MIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
 pub(crate) const MAX_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How much longer than the hold's ttl the response may take.
 const RESPONSE_MARGIN: Duration = Duration::from_secs(1);
-/// How many sidecars are asked for a shared lease whose hold is not known.
+/// How many sidecars are asked at a time for a shared lease whose hold is not known.
 const MAX_ASKED_HOLDS: usize = 8;
+/// How many leases of those sidecars an error lists.
+const MAX_LISTED_LEASES: usize = 64;
 
 /// A caller's request to break a lease.
 #[derive(Clone, Copy)]
@@ -34,18 +39,19 @@ struct BreakRequest<'a> {
     key: &'a Key,
     token: FencingToken,
     reason: &'a str,
+    received_at: Instant,
 }
 
 impl Engine {
     /// Makes the sidecar that holds `key` break the lease with `token`, as [`Self::break_lease`]
-    /// does, and waits for its response. That takes up to the hold's ttl. If the future is dropped,
-    /// the lease may still be broken.
+    /// does, and waits for its response. That takes up to the hold's ttl, or two if the backend
+    /// has another token. If the future is dropped, the lease may still be broken.
     ///
     /// # Errors
-    /// Returns [`EngineError::NoLease`] or [`EngineError::OtherLease`] if there is no such lease,
-    /// [`EngineError::EndedBeforeBreak`] if its hold ends first, and
-    /// [`EngineError::BreakUnanswered`] if its sidecar does not respond. Otherwise it fails as
-    /// [`Self::inspect`] does, or with [`EngineError::Draining`].
+    /// Returns [`EngineError::NoLease`] or [`EngineError::OtherLease`] if there is no such lease
+    /// that is certainly older than the call, [`EngineError::EndedBeforeBreak`] if its hold ends
+    /// first, and [`EngineError::BreakUnanswered`] if its sidecar does not respond. Otherwise it
+    /// fails as [`Self::inspect`] does, or with [`EngineError::Draining`].
     pub async fn request_break(
         &self,
         policy: &Policy,
@@ -61,6 +67,7 @@ impl Engine {
             key,
             token,
             reason,
+            received_at: self.clock().now(),
         };
 
         let holds = self.read_breaks(&backend, CallClass::New, key).await;
@@ -89,37 +96,80 @@ impl Engine {
         request: BreakRequest<'_>,
         holds: &[&BreakableHold],
     ) -> Result<BrokenLease, EngineError> {
-        let mut responses: FuturesUnordered<_> = holds
-            .iter()
-            .filter(|hold| hold.mode == LockMode::Shared && request.token < hold.token.first())
-            .take(MAX_ASKED_HOLDS)
+        let may_have_granted = |hold: &&&BreakableHold| {
+            hold.mode == LockMode::Shared && request.token < hold.token.first()
+        };
+        let is_each_asked = holds.iter().all(|hold| may_have_granted(&hold));
+        let mut responses = stream::iter(holds.iter().filter(may_have_granted))
             .map(|hold| self.ask_holder(request, hold))
-            .collect();
+            .buffer_unordered(MAX_ASKED_HOLDS);
 
         let mut other_leases = Vec::new();
+        let mut other_omitted: usize = 0;
+        let mut absence = None;
         let mut failure = None;
         while let Some(response) = responses.next().await {
             match response {
                 Ok(broken) => return Ok(broken),
-                Err(EngineError::OtherLease { leases, .. }) => other_leases.extend(leases),
-                Err(EngineError::NoLease { .. } | EngineError::EndedBeforeBreak { .. }) => {}
+                Err(EngineError::OtherLease {
+                    leases, omitted, ..
+                }) => {
+                    other_leases.extend(leases);
+                    let cut = truncate_leases(&mut other_leases, request.token, MAX_LISTED_LEASES);
+                    other_omitted = other_omitted.saturating_add(omitted).saturating_add(cut);
+                }
+                Err(
+                    error @ (EngineError::NoLease { .. } | EngineError::EndedBeforeBreak { .. }),
+                ) => {
+                    absence = Some(error);
+                }
                 Err(error) => failure = Some(error),
             }
         }
 
-        Err(failure.unwrap_or_else(|| EngineError::OtherLease {
-            key: request.key.clone(),
-            token: request.token,
-            leases: other_leases,
-        }))
+        let absence = absence.filter(|_| is_each_asked && other_leases.is_empty());
+        Err(failure
+            .or(absence)
+            .unwrap_or_else(|| EngineError::OtherLease {
+                key: request.key.clone(),
+                token: request.token,
+                leases: other_leases,
+                omitted: other_omitted,
+            }))
     }
 
-    /// Stores the request for one hold, and polls until it has a response or the hold has ended.
+    /// Asks one hold's sidecar to break the lease. That sidecar cannot tell when the request was
+    /// stored, so it may only list the lease. If its age shows that it is older than the caller's
+    /// request, a second one breaks it.
     async fn ask_holder(
         &self,
         request: BreakRequest<'_>,
         hold: &BreakableHold,
     ) -> Result<BrokenLease, EngineError> {
+        let responded = self.wait_for_response(request, hold).await?;
+        let result = to_result(request, &responded);
+
+        let waited = self.clock().now().saturating_since(request.received_at);
+        let is_meant = |lease: &ReportedLease| {
+            lease.token == request.token && is_older_than(lease.held_for, waited)
+        };
+        match &result {
+            Err(EngineError::OtherLease { leases, .. })
+                if responded.id.is_some() && leases.iter().any(is_meant) =>
+            {
+                to_result(request, &self.wait_for_response(request, &responded).await?)
+            }
+            _ => result,
+        }
+    }
+
+    /// Stores the request for one hold, and polls until it has a response or the hold has ended.
+    /// Returns the hold with that response.
+    async fn wait_for_response(
+        &self,
+        request: BreakRequest<'_>,
+        hold: &BreakableHold,
+    ) -> Result<BreakableHold, EngineError> {
         let clock = self.clock();
         let started_at = clock.now();
         // A response that is already stored describes an earlier time.
@@ -156,8 +206,8 @@ impl Engine {
             let holds = self.read_breaks(&backend, CallClass::Admitted, request.key);
             current = match holds.await {
                 Ok(holds) => {
-                    if let Some(result) = find_response(request, hold, stale_revision, &holds) {
-                        return result;
+                    if let Some(found) = find_response(request, hold, stale_revision, &holds) {
+                        return Ok(found.clone());
                     }
                     let found = holds.into_iter().find(|other| other.id == hold.id);
                     Ok(found.ok_or_else(|| EngineError::EndedBeforeBreak {
@@ -237,42 +287,53 @@ impl Engine {
 
 /// Returns whether the token is in the hold's current range, or its sidecar has listed it.
 fn has_granted(hold: &BreakableHold, token: FencingToken) -> bool {
-    match hold.note.as_ref().map(|note| &note.message) {
-        Some(BreakMessage::NotFound { leases }) if leases.iter().any(|it| it.token == token) => {
-            true
-        }
-        _ => hold.token.contains(token),
-    }
+    hold.token.contains(token) || hold.note.as_ref().is_some_and(|note| note.lists(token))
 }
 
-/// Returns the result of a request to `asked`, if one of `holds` has its response.
-fn find_response(
+/// Keeps `max` leases: any with this token, and then the oldest. Returns how many it has removed.
+pub(crate) fn truncate_leases(
+    leases: &mut Vec<ReportedLease>,
+    token: FencingToken,
+    max: usize,
+) -> usize {
+    let removed = leases.len().saturating_sub(max);
+    leases.sort_by_key(|lease| (lease.token != token, Reverse(lease.held_for)));
+    leases.truncate(max);
+    removed
+}
+
+/// Returns the one of `holds` that has the response to a request to `asked`.
+fn find_response<'a>(
     request: BreakRequest<'_>,
     asked: &BreakableHold,
     stale_revision: u32,
-    holds: &[BreakableHold],
-) -> Option<Result<BrokenLease, EngineError>> {
+    holds: &'a [BreakableHold],
+) -> Option<&'a BreakableHold> {
     // A hold that has been released keeps only its token and its note.
     let is_asked = |hold: &&BreakableHold| match hold.id {
         Some(_) => hold.id == asked.id,
         None => hold.token == asked.token,
     };
-    let note = holds.iter().find(is_asked)?.note.as_ref()?;
-    if note.token != request.token || note.revision <= stale_revision {
-        return None;
-    }
+    let hold = holds.iter().find(is_asked)?;
+    let note = hold.note.as_ref()?;
+    let is_response =
+        !note.is_request() && note.token == request.token && note.revision > stale_revision;
+    is_response.then_some(hold)
+}
 
+/// Converts the response that a hold has into the caller's result.
+fn to_result(request: BreakRequest<'_>, hold: &BreakableHold) -> Result<BrokenLease, EngineError> {
     let key = request.key.clone();
-    match &note.message {
-        BreakMessage::Request { .. } => None,
-        BreakMessage::Broken(broken) => Some(Ok(broken.clone())),
-        BreakMessage::NotFound { leases } if leases.is_empty() => {
-            Some(Err(EngineError::NoLease { key }))
+    match hold.note.as_ref().map(|note| &note.message) {
+        Some(BreakMessage::Broken(broken)) => Ok(broken.clone()),
+        Some(BreakMessage::NotFound { leases, omitted }) if !leases.is_empty() => {
+            Err(EngineError::OtherLease {
+                key,
+                token: request.token,
+                leases: leases.clone(),
+                omitted: *omitted,
+            })
         }
-        BreakMessage::NotFound { leases } => Some(Err(EngineError::OtherLease {
-            key,
-            token: request.token,
-            leases: leases.clone(),
-        })),
+        _ => Err(EngineError::NoLease { key }),
     }
 }

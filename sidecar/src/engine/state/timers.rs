@@ -12,6 +12,8 @@ use crate::engine::SlotId;
 pub(crate) enum TimerKind {
     /// Send a tick to a slot.
     SlotTick(SlotId),
+    /// Stop postponing the release of a slot.
+    ResumeRelease(SlotId),
     /// Renew the keys that a multi-key waiter has acquired so far.
     RenewAcquiredKeys(WaiterId),
     /// Revoke the leases that remain on the old backend of a policy.

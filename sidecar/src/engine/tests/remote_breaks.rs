@@ -3,15 +3,18 @@
 use std::time::Duration;
 
 use pawl_lock::{
-    FencingToken, LossReason,
+    FencingToken, KeyPrefix, LossReason,
     backend::{BackendEvent, CallOutcome, ErrorCategory, EventHandler as _},
     breaks::BrokenLease,
     lease::LockMode,
 };
 use tokio::task::{JoinHandle, spawn_local};
 
-use super::harness::{
-    Harness, ScriptedResponse, key, poll_once, run_tasks, settings, wait_secs, with_harness,
+use super::{
+    floods::overload,
+    harness::{
+        Harness, ScriptedResponse, key, poll_once, run_tasks, settings, wait_secs, with_harness,
+    },
 };
 use crate::{
     engine::{AcquireOptions, EngineError, LeaseInfo},
@@ -39,6 +42,16 @@ fn with_two_sidecars(test: impl AsyncFnOnce(&Harness, &Harness)) {
 
 fn token(lease: &LeaseInfo) -> FencingToken {
     lease.grants[0].token
+}
+
+async fn acquire_shared(at: &Harness) -> LeaseInfo {
+    let options = AcquireOptions {
+        mode: LockMode::Shared,
+        ..wait_secs(1)
+    };
+    at.advance(Duration::from_millis(100)).await;
+    let waiter = at.begin_acquire("a", options).unwrap();
+    at.finish(waiter).await.unwrap()
 }
 
 /// Starts a break, and runs until its request is stored.
@@ -142,24 +155,15 @@ fn a_request_that_is_read_late_spares_the_next_lease_and_seals_the_hold() {
 #[test]
 fn an_earlier_shared_lease_is_found_by_its_token_and_the_others_stay() {
     with_two_sidecars(async |holder, on_call| {
-        let acquire = async |at: &Harness| {
-            let options = AcquireOptions {
-                mode: LockMode::Shared,
-                ..wait_secs(1)
-            };
-            at.advance(Duration::from_millis(50)).await;
-            let waiter = at.begin_acquire("a", options).unwrap();
-            at.finish(waiter).await.unwrap()
-        };
-        let hung = acquire(holder).await;
-        let healthy = acquire(holder).await;
-        let own = acquire(on_call).await;
+        let hung = acquire_shared(holder).await;
+        let healthy = acquire_shared(holder).await;
+        let own = acquire_shared(on_call).await;
 
         break_lease(on_call, "a", token(&hung)).await.unwrap();
 
         assert!(is_broken(holder, &hung));
         assert!(!is_broken(holder, &healthy) && !is_broken(on_call, &own));
-        acquire(holder).await;
+        acquire_shared(holder).await;
     });
 }
 
@@ -261,7 +265,7 @@ fn a_key_that_the_policy_does_not_allow_is_refused_without_a_call() {
 }
 
 #[test]
-fn a_drain_waits_until_the_response_is_written() {
+fn a_drain_waits_until_the_response_can_have_been_read() {
     with_harness(SPEC, async |on_call| {
         let holder = on_call.another_sidecar();
         holder.apply_policies(vec![settings("p", SPEC)]);
@@ -274,10 +278,124 @@ fn a_drain_waits_until_the_response_is_written() {
 
         holder.release(&lease.lease_id).await.unwrap_err();
         holder.drain.start();
-        holder.advance(Duration::from_millis(900)).await;
+        holder.advance(Duration::from_millis(1_400)).await;
         assert!(!driver.is_finished());
 
         holder.advance(Duration::from_millis(200)).await;
         assert!(driver.is_finished());
+    });
+}
+
+#[test]
+fn a_lease_past_its_reported_expiry_is_reported_as_broken_and_then_released() {
+    for is_shared in [false, true] {
+        with_two_sidecars(async |holder, on_call| {
+            let lease = if is_shared {
+                acquire_shared(holder).await
+            } else {
+                holder.grant("a")
+            };
+            holder.advance_secs(11).await;
+            holder.set_latency(BackendOperation::Break, Duration::from_millis(700));
+
+            break_lease(on_call, "a", token(&lease)).await.unwrap();
+
+            assert!(is_broken(holder, &lease));
+            // The write returns after its latency, and the release follows 500 ms later.
+            holder.advance(Duration::from_millis(1_300)).await;
+            on_call.grant("a");
+        });
+    }
+}
+
+#[test]
+fn a_token_that_is_granted_after_the_request_is_not_broken() {
+    with_two_sidecars(async |holder, on_call| {
+        let first = holder.grant("a");
+        let mut waiter = holder.begin_acquire("a", wait_secs(30)).unwrap();
+        let next_token = FencingToken::try_new(token(&first).get() + 1).unwrap();
+        holder.script.set(BackendOperation::Break, FAILURE);
+        let task = start_break(on_call, "a", next_token).await;
+
+        holder.release(&first.lease_id).await.unwrap();
+        let second = poll_once(&mut waiter).unwrap().unwrap();
+        assert_eq!(token(&second), next_token);
+        holder
+            .script
+            .set(BackendOperation::Break, ScriptedResponse::Forward);
+
+        let result = finish(on_call, task).await;
+        let is_refused = matches!(result, Err(EngineError::OtherLease { .. }));
+        assert!(is_refused, "{result:?}");
+        holder.advance_secs(10).await;
+        assert!(!is_broken(holder, &second));
+
+        break_lease(on_call, "a", next_token).await.unwrap();
+    });
+}
+
+#[test]
+fn a_response_counts_the_leases_that_it_omits_and_those_can_be_broken() {
+    with_two_sidecars(async |holder, on_call| {
+        let mut leases = Vec::new();
+        for _ in 0..10 {
+            leases.push(acquire_shared(holder).await);
+        }
+
+        let result = break_lease(on_call, "a", FencingToken::MIN).await;
+        let Err(EngineError::OtherLease {
+            leases: listed,
+            omitted,
+            ..
+        }) = result
+        else {
+            panic!("{result:?}");
+        };
+        assert_eq!((listed.len(), omitted), (8, 2));
+
+        break_lease(on_call, "a", token(&leases[8])).await.unwrap();
+        assert!(is_broken(holder, &leases[8]));
+    });
+}
+
+#[test]
+fn every_sidecar_with_a_shared_hold_is_asked() {
+    with_two_sidecars(async |_, on_call| {
+        let mut readers = Vec::new();
+        for _ in 0..10 {
+            let reader = on_call.another_sidecar();
+            reader.apply_policies(vec![settings("p", SPEC)]);
+            let driver = reader.start_engine();
+            run_tasks().await;
+            let hung = acquire_shared(&reader).await;
+            readers.push((reader, hung, driver));
+        }
+        for (reader, ..) in &readers {
+            acquire_shared(reader).await;
+        }
+
+        for (reader, hung, _) in readers.iter().rev() {
+            break_lease(on_call, "a", token(hung)).await.unwrap();
+            assert!(is_broken(reader, hung));
+        }
+    });
+}
+
+#[test]
+fn an_overloaded_sidecar_refuses_a_remote_break_and_a_list_of_all_keys() {
+    let spec = "{backend: {memory: {}}, lease: {ttl: 10s}}";
+    with_harness(spec, async |harness| {
+        let _acquires = overload(&harness).await;
+
+        let broken = break_lease(&harness, "a", FencingToken::MIN).await;
+        let is_refused = matches!(broken, Err(EngineError::Overloaded { .. }));
+        assert!(is_refused, "{broken:?}");
+
+        let policy = harness.policy();
+        let prefix = KeyPrefix::default();
+        let listed = harness.engine.list_keys(&policy, &prefix, None);
+        let listed = poll_once(&mut Box::pin(listed));
+        let is_refused = matches!(listed, Some(Err(EngineError::Overloaded { .. })));
+        assert!(is_refused, "{listed:?}");
     });
 }
