@@ -407,6 +407,11 @@ impl Slot {
         attempt.last_call_at = now;
         let ttl = attempt.ttl;
 
+        // The last lease that a shared hold has granted may have ended before the others.
+        if let Some(lease) = self.leases.representative() {
+            attempt.owner = lease.owner.clone();
+        }
+
         // The call's timeout must leave time for a retry, even if the server keeps the hold for
         // less than the ttl.
         let effective_ttl =

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use pawl_lock::{
-    BackendToken, LeaseRef, LossReason,
+    BackendToken, LeaseRef, LossReason, Owner,
     backend::RenewResponse,
     lease::{LockMode, QueueOrder, RenewMode},
-    slot::{CallResponse, LeaseChange, NewWaiter, SlotAction, SlotEvent},
+    slot::{BackendCall, CallResponse, LeaseChange, NewWaiter, SlotAction, SlotEvent},
 };
 
 use crate::harness::{SlotHarness, grant_response};
@@ -24,6 +24,7 @@ fn join(harness: &mut SlotHarness, max_hold: Duration) -> LeaseRef {
     harness.advance_ms(1);
     let waiter = NewWaiter {
         max_hold,
+        owner: Owner::try_new(&format!("reader-{}", harness.waiter_count)).unwrap(),
         ..harness.new_waiter(LockMode::Shared, 0, RenewMode::Auto)
     };
     let (call_id, _) = harness.handle(SlotEvent::Acquire(waiter)).take_call();
@@ -80,5 +81,22 @@ fn each_lease_ends_at_its_own_time_while_others_leave_or_change() {
         assert!(harness.slot.lease(harness.now, lease).is_some());
         harness.advance_ms(300).handle(SlotEvent::Tick);
         assert_eq!(take_changed(&mut harness, is_loss), [lease]);
+    }
+}
+
+#[test]
+fn a_renewal_stores_the_owner_of_the_oldest_active_lease() {
+    let mut harness = SlotHarness::new(QueueOrder::Fifo);
+    let [first, _, last] = [(); 3].map(|()| join(&mut harness, Duration::MAX));
+
+    for (released, owner) in [(last, "reader-0"), (first, "reader-1")] {
+        harness.release(released);
+        harness.advance_ms(4_000);
+        let (call_id, call) = harness.handle(SlotEvent::Tick).take_call();
+        let BackendCall::Renew(request) = call else {
+            panic!("expected a renewal, found {call:?}");
+        };
+        assert_eq!(request.owner.as_str(), owner);
+        harness.respond(call_id, extended(None));
     }
 }
