@@ -27,9 +27,9 @@ pub(super) fn inspect(api: &ApiState, policy: Rc<Policy>, key: Key) -> NextStep 
     NextStep::Cancellable(Box::pin(async move {
         // The holders are read last, so that they are current when the response is written
         // (invariant: Local deadlines). They are reported even if the other reads fail.
-        let (last_success, remote_waiters) = tokio::join!(
+        let (last_success, others) = tokio::join!(
             engine.last_success(&policy, &key),
-            engine.remote_waiters_of_local_key(&policy, &key)
+            engine.inspect_others_of_local_key(&policy, &key)
         );
         let mut info = if last_success.is_ok() {
             engine.inspect_admitted(&policy, &key).await?
@@ -37,16 +37,20 @@ pub(super) fn inspect(api: &ApiState, policy: Rc<Policy>, key: Key) -> NextStep 
             engine.inspect(&policy, &key).await?
         };
         let mut large_response_permit = None;
-        if info.holders.len() > MAX_HOLDERS_OF_SMALL_RESPONSE {
+        let other_count = others.as_ref().map_or(0, |others| others.holders.len());
+        if info.holders.len() + other_count > MAX_HOLDERS_OF_SMALL_RESPONSE {
             drop(info);
             large_response_permit = Some(large_response.await?);
             info = engine.inspect_admitted(&policy, &key).await?;
         }
 
-        let waiting_sidecars = if info.is_local {
-            remote_waiters
-        } else {
-            Some(info.waiters)
+        let waiting_sidecars = match others {
+            _ if !info.is_local => Some(info.waiters),
+            Some(others) => {
+                info.add_sharers(others.holders);
+                Some(others.waiters)
+            }
+            None => None,
         };
 
         let now = engine.clock().wall();

@@ -30,6 +30,25 @@ pub struct KeyInfo {
     pub reason: Option<BusyReason>,
 }
 
+impl KeyInfo {
+    /// Appends the holders at other sidecars that share the key with the local ones. Any other
+    /// holder is from before the local grant.
+    pub(crate) fn add_sharers(&mut self, others: Vec<Holder>) {
+        if self.holders.iter().any(|it| it.mode != LockMode::Shared) {
+            return;
+        }
+
+        for sharer in others.into_iter().filter(|it| it.mode == LockMode::Shared) {
+            // The hold's token need not be its owner's, unlike those of the local leases.
+            self.holders.push(HolderInfo {
+                token: None,
+                ..sharer.into()
+            });
+            self.holder_count += 1;
+        }
+    }
+}
+
 /// One holder of a key, at this sidecar or another.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct HolderInfo {

@@ -13,7 +13,7 @@ use crate::{
     lease::{LeaseRef, LeaseState, LeaseView, LockMode, LossReason},
     name::HoldId,
     time::{Deadline, Instant},
-    token::TOKENS_PER_MILLISECOND,
+    token::{BackendToken, TOKENS_PER_MILLISECOND},
 };
 
 /// A snapshot of a slot's state, for display.
@@ -115,6 +115,14 @@ impl Slot {
     pub const fn hold_id(&self) -> Option<HoldId> {
         match &self.phase {
             SlotPhase::Holding(hold) => Some(hold.attempt.id),
+            _ => None,
+        }
+    }
+
+    /// Returns the last confirmed token of the slot's hold, or `None` if it has none.
+    pub const fn hold_token(&self) -> Option<BackendToken> {
+        match &self.phase {
+            SlotPhase::Holding(hold) => Some(hold.token),
             _ => None,
         }
     }

@@ -1,6 +1,12 @@
-//! A scenario for `pawl list --all`.
+//! Scenarios for `pawl list --all` and `pawl who`.
 
-use pawl_e2e::{cluster::images::workspace_binary, sidecar::requests::acquire};
+use pawl_e2e::{
+    cluster::images::workspace_binary,
+    sidecar::{
+        SidecarProcess,
+        requests::{acquire, call},
+    },
+};
 use tokio::process::Command;
 
 use super::{
@@ -40,4 +46,21 @@ pub(crate) async fn any_host_lists_the_keys_of_another(backend: &str) {
         let rows: Vec<_> = text.lines().skip(2).map(first_columns).collect();
         assert_eq!(rows, expected, "{options:?}: {text}");
     }
+}
+
+/// A sidecar shows its own shared leases, and then the oldest one of each other sidecar.
+pub(crate) async fn a_sharer_sees_the_sharers_of_another_sidecar(backend: &str) {
+    let [one, other] = start_two_sidecars(backend).await;
+    let key = format!("{backend}/sharers");
+    for (sidecar, owner) in [(&other, "r1"), (&one, "r2"), (&other, "r3"), (&one, "r4")] {
+        let body = format!(r#"{{"mode":"shared","owner":"{owner}"}}"#);
+        acquire(sidecar, &key, &body).await;
+    }
+
+    let path = SidecarProcess::lock_path(&key);
+    let state = call(&one, "GET", &path, "").await.body;
+
+    let holders = state["holders"].as_array().unwrap();
+    let owners: Vec<_> = holders.iter().map(|holder| &holder["owner"]).collect();
+    assert_eq!(owners, ["r2", "r4", "r1"], "{state}");
 }
