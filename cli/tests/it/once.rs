@@ -1,9 +1,12 @@
 //! The options `--once-for`, `--keep` and `--min-hold`.
 
-use std::time::Duration;
+use std::{net::TcpListener, time::Duration};
 
 use pawl_fixtures::{
-    cli::{CliFixture, EXIT_BUSY, EXIT_LOST, WORK_SCRIPT, now, parse_pid, process_state},
+    cli::{
+        CliFixture, EXIT_BUSY, EXIT_LOST, EXIT_UNAVAILABLE, WORK_SCRIPT, now, parse_pid,
+        process_state,
+    },
     wait::wait_until,
 };
 use rustix::process::{Signal, kill_process};
@@ -190,4 +193,20 @@ fn min_hold_keeps_the_key_locked_after_pawl_has_exited() {
     fixture.run("--min-hold 500ms short", "true").assert_exit(0);
     fixture.run("short", "true").assert_exit(0);
     assert!(now() >= start + Duration::from_millis(500));
+}
+
+#[test]
+fn the_history_blames_a_silent_backend_for_a_run_whose_caller_gave_up() {
+    let server = TcpListener::bind("127.0.0.1:0").unwrap();
+    let address = server.local_addr().unwrap();
+    let fixture = CliFixture::new(&format!("backend: {{redis: {{url: 'redis://{address}'}}}}"));
+    let sidecar = fixture.start_listening_sidecar(&[]);
+
+    let mut run = fixture.run("-w 1 --once-for o2 job", "true");
+    run.assert_exit(EXIT_UNAVAILABLE);
+
+    let line = sidecar.wait_for_log("pawl::history");
+    for part in [r#"outcome="refused""#, "cancelled", "backend_error="] {
+        assert!(line.contains(part), "{part} is not in {line}");
+    }
 }

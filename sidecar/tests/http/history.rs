@@ -93,7 +93,8 @@ fn a_run_whose_owner_vanishes_or_that_cannot_start_says_so() {
     let mut waiter = sidecar.connect();
     waiter.send(&request).read_until(b"event: queued");
     waiter.disconnect();
-    expect_line(&sidecar, &[r#"outcome="refused""#, "cancelled"]);
+    let line = expect_line(&sidecar, &[r#"outcome="refused""#, "cancelled"]);
+    assert!(!line.contains("backend_error"), "{line}");
 
     runner.disconnect();
     expect_line(&sidecar, &[r#"outcome="failed""#, "disconnected"]);

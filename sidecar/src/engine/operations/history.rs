@@ -50,8 +50,11 @@ impl Engine {
     /// Records that an acquire got no lease. `error` is `None` if its caller has left.
     pub(super) fn record_refused(&self, acquire: &RecordedAcquire, error: Option<&EngineError>) {
         let now = self.clock().now();
-        let history = &mut self.state().leases.history;
-        history.record_refusal(now, acquire, error);
+        let mut state = self.state();
+        let backend = state.policies.get(&acquire.policy);
+        let backend = backend.and_then(|policy| policy.backend());
+        let history = &mut state.leases.history;
+        history.record_refusal(now, acquire, error, backend.as_deref());
     }
 }
 

@@ -266,6 +266,12 @@ impl CallQueues {
         self.renewals_in_flight > 0
     }
 
+    /// Returns whether a call is in flight, and none has succeeded after `instant`.
+    pub(crate) fn is_silent_since(&self, instant: Instant) -> bool {
+        let has_call = self.has_renewal_in_flight() || self.window.has_call_in_flight();
+        has_call && self.last_success_at <= instant
+    }
+
     /// Returns how many calls other than renewals may be in flight.
     pub(crate) const fn window_size(&self) -> usize {
         self.window.capacity.window()

@@ -212,6 +212,11 @@ impl CallWindow {
         }
     }
 
+    /// Returns whether a call has been sent, and has neither got its response nor timed out.
+    pub(super) fn has_call_in_flight(&self) -> bool {
+        !self.pending.is_empty()
+    }
+
     const fn usage(&self, class: CallClass) -> &Usage {
         match class {
             CallClass::Completion => &self.completions,

@@ -12,7 +12,7 @@ use pawl_lock::{BackendError, Instant, Key, LossReason, Occurrence, Owner, Polic
 use sha2::{Digest as _, Sha256};
 use tracing::Level;
 
-use super::{ended_leases::LeaseEnd, lease_table::ActiveLease};
+use super::{ended_leases::LeaseEnd, lease_table::ActiveLease, policy_backend::PolicyBackend};
 use crate::engine::{EngineError, LeaseInfo};
 use line::{HistoryLine, LeaseFields, Outcome, TARGET};
 use rate_limit::RateLimit;
@@ -20,7 +20,7 @@ use rate_limit::RateLimit;
 mod line;
 mod rate_limit;
 
-/// How long after a failed backend call it is still reported as a possible cause of a loss.
+/// How long after a failed backend call it is still reported as a possible cause.
 const MAX_ERROR_AGE: Duration = Duration::from_mins(1);
 /// How many bytes of its SHA-256 digest stand for a key.
 const DIGEST_BYTES: usize = 8;
@@ -112,6 +112,7 @@ impl History {
         now: Instant,
         acquire: &RecordedAcquire,
         error: Option<&EngineError>,
+        backend: Option<&PolicyBackend>,
     ) {
         if acquire.occurrence.is_none() && !acquire.skips_if_held {
             return;
@@ -139,6 +140,14 @@ impl History {
             Some(EngineError::Backend { error, .. }) => {
                 line.backend_error = Some(self.format_error(error));
             }
+            // A caller can give up before the call to a frozen server has timed out.
+            None if let Some(backend) = backend => {
+                let since = acquire.started_at;
+                line.backend_error = self.recent_error(now, backend, since).or_else(|| {
+                    let is_silent = backend.call_queues.borrow().is_silent_since(since);
+                    is_silent.then(|| "no response to a call yet".to_owned())
+                });
+            }
             _ => {}
         }
 
@@ -147,15 +156,23 @@ impl History {
         }
     }
 
+    /// Returns the backend's last error, if it is recent and not from before `since`.
+    fn recent_error(
+        &self,
+        now: Instant,
+        backend: &PolicyBackend,
+        since: Instant,
+    ) -> Option<String> {
+        let last_error = backend.last_error.borrow();
+        last_error
+            .as_ref()
+            .filter(|(at, _)| *at >= since && now.saturating_since(*at) <= MAX_ERROR_AGE)
+            .map(|(_, error)| self.format_error(error))
+    }
+
     fn record_loss(&mut self, now: Instant, lease: &ActiveLease, reason: LossReason) {
         let backend = &lease.backend;
-        let last_error = backend.last_error.borrow();
-        let backend_error = last_error
-            .as_ref()
-            .filter(|(at, _)| {
-                *at >= lease.granted_instant && now.saturating_since(*at) <= MAX_ERROR_AGE
-            })
-            .map(|(_, error)| self.format_error(error));
+        let backend_error = self.recent_error(now, backend, lease.granted_instant);
 
         // A lease can expire before the call to a frozen server has timed out.
         let backend_error = backend_error.or_else(|| {
