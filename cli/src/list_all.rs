@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 
 use crate::{
     error::CliError,
+    print_stderr,
     show::{ShowOptions, array_items, format_age, format_table, plain_text},
     sidecar::{RESPONSE_TIMEOUT, SidecarClient, encode_key},
 };
@@ -25,6 +26,9 @@ pub(crate) fn list_all(options: &ShowOptions, prefix: &KeyPrefix) -> Result<(), 
     let (damaged, held): (Vec<_>, Vec<_>) =
         array_items(&list["keys"]).partition(|key| key["error"].is_string());
     let policy = plain_text(&list["policy"]);
+    if held.is_empty() && damaged.is_empty() && prefix.as_str().ends_with('*') {
+        print_stderr("note: a prefix is not a pattern; leave out the `*`");
+    }
 
     let mut parts = vec![format!("policy {policy}; held keys: {}", held.len())];
     parts.extend(format_table(HEADER, held.into_iter().flat_map(holder_rows)));
@@ -43,7 +47,7 @@ fn fetch_pages(sidecar: &SidecarClient<'_>, prefix: &KeyPrefix) -> Result<Value,
     let mut keys = BTreeMap::new();
     let mut path = first_page.clone();
     loop {
-        let page = sidecar.with_retries(|| sidecar.get(&path, RESPONSE_TIMEOUT))?;
+        let page = fetch_page(sidecar, &path)?;
         for key in array_items(&page["keys"]) {
             keys.insert(key["key"].as_str().map(String::from), key.clone());
         }
@@ -54,6 +58,14 @@ fn fetch_pages(sidecar: &SidecarClient<'_>, prefix: &KeyPrefix) -> Result<Value,
         };
         path = format!("{first_page}&cursor={}", encode_key(cursor));
     }
+}
+
+/// Requests a page. A missing permission is not retried, because it may be missing on purpose.
+fn fetch_page(sidecar: &SidecarClient<'_>, path: &str) -> Result<Value, CliError> {
+    sidecar.with_retries(|| match sidecar.get(path, RESPONSE_TIMEOUT) {
+        Err(error @ CliError::Misconfigured(_)) => Ok(Err(error)),
+        result => result.map(Ok),
+    })?
 }
 
 /// Returns a row for each holder of a key.

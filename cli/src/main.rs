@@ -95,10 +95,16 @@ fn execute(subcommand: CliCommand) -> Result<u8, CliError> {
             Some(count) => show::who_has_permits(&options, &key, count)?,
             None => show::who(&options, &key)?,
         },
-        CliCommand::List { key, all, options } => match all {
-            Some(prefix) => list_all::list_all(&options, &prefix)?,
-            None => show::list(&options, key.as_ref())?,
-        },
+        CliCommand::List { key, all, options } => {
+            let invalid = |error| CliError::Usage(format!("invalid value for '[KEY]': {error}"));
+            if all {
+                let prefix = key.unwrap_or_default().parse().map_err(invalid)?;
+                list_all::list_all(&options, &prefix)?;
+            } else {
+                let key = key.as_deref().map(args::parse_any_key).transpose();
+                show::list(&options, key.map_err(invalid)?.as_ref())?;
+            }
+        }
         CliCommand::Break(options) => break_lease::break_lease(&options)?,
         CliCommand::Forget(options) => forget::forget(&options)?,
         CliCommand::Guard { database } => print_stdout(database.sql().trim_end())?,

@@ -249,9 +249,18 @@ impl<'a> SidecarClient<'a> {
             ));
         }
 
+        let client = Self::for_url(options, options.running_url())?;
+        if options.has_only_backend_variable() && client.address.connect(RESPONSE_TIMEOUT).is_err()
+        {
+            return Err(CliError::Usage(format!(
+                "no sidecar is running at {}; to list the keys of PAWL_BACKEND, add --all",
+                client.url
+            )));
+        }
+
         Ok(Self {
             accepts_backend: false,
-            ..Self::for_url(options, options.running_url())?
+            ..client
         })
     }
 
@@ -368,10 +377,10 @@ impl<'a> SidecarClient<'a> {
     }
 
     /// Sends a request, and retries it while the sidecar or its backend is unavailable.
-    pub(crate) fn with_retries(
+    pub(crate) fn with_retries<T>(
         &self,
-        send_request: impl Fn() -> Result<Value, CliError>,
-    ) -> Result<Value, CliError> {
+        send_request: impl Fn() -> Result<T, CliError>,
+    ) -> Result<T, CliError> {
         let mut backoff = self.backoff();
         loop {
             match send_request() {

@@ -153,6 +153,11 @@ impl SidecarOptions {
         url.unwrap_or_else(local_url)
     }
 
+    /// Returns whether `PAWL_BACKEND` is set, and neither `--sidecar` nor `PAWL_URL` is.
+    pub(super) fn has_only_backend_variable(&self) -> bool {
+        variable(BACKEND_VARIABLE).is_some() && self.sidecar.is_none() && user_url().is_none()
+    }
+
     /// Returns the assignments for a private sidecar, in the order in which it applies them.
     pub(super) fn all_policy_fields(&self) -> Vec<String> {
         let from_variable = variable(SET_VARIABLE).unwrap_or_default();

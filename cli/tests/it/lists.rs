@@ -112,3 +112,43 @@ fn a_key_can_neither_start_a_line_nor_reverse_one() {
         assert!(output.contains(r"a\u{2028}b"), "{output}");
     }
 }
+
+#[test]
+fn the_prefix_may_stand_anywhere_and_is_not_a_pattern() {
+    let sidecar = TestSidecar::start();
+    let fixture = CliFixture::new("");
+    let options = format!("--policy p --sidecar {}", sidecar.url());
+    for key in ["p/deploy/a", "p/other"] {
+        sidecar.acquire(key, "");
+    }
+
+    for args in [
+        format!("list --all {options} deploy/"),
+        format!("list deploy/ {options} --all"),
+    ] {
+        let output = fixture.pawl(&args).assert_exit(0);
+        assert!(output.contains("held keys: 1\n"), "{output}");
+    }
+
+    let mut list = fixture.pawl(&format!("list --all deploy/* {options}"));
+    list.assert_exit_with(0, "a prefix is not a pattern");
+}
+
+#[test]
+fn a_list_with_a_backend_but_no_sidecar_advises_all() {
+    let script = "PAWL_BACKEND=memory pawl list";
+
+    let fixture = CliFixture::new("");
+    let mut list = fixture.shell(script);
+
+    list.assert_exit_with(EXIT_USAGE, "add --all");
+}
+
+#[test]
+fn a_missing_permission_is_not_retried() {
+    let problem = json!({ "status": 503, "code": "backend_config", "detail": "needs +scan" });
+
+    let output = list_from(&[(503, problem), page(&[], None)], 69);
+
+    assert!(output.contains("needs +scan"), "{output}");
+}
