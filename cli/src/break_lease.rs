@@ -65,7 +65,12 @@ pub(crate) fn break_lease(BreakOptions { args, sidecar }: &BreakOptions) -> Resu
     let seen_at = clock::now();
 
     let holders: Vec<Value> = array_items(&state["holders"]).cloned().collect();
-    let is_local = state["local"] == true;
+    let local_leases = local_leases(&state);
+    // Whether the lease to break is at this sidecar, which may share the key with others.
+    let is_local = local_leases.len() == holders.len()
+        || local_leases
+            .iter()
+            .any(|it| args.token == Some(token_of(it)));
     let is_shared = state["mode"] == "shared";
     let holder = match (args.select(&holders, token_of, describe_holder), args.token) {
         // The backend has one entry for each sidecar, which says nothing about its shared leases.
@@ -94,6 +99,7 @@ pub(crate) fn break_lease(BreakOptions { args, sidecar }: &BreakOptions) -> Resu
         args,
         timeout: response_timeout(&holders),
         granted_before,
+        local_leases,
     };
     // No lease has the lowest token, so a request for it only makes each sidecar list its leases.
     let holder = holder.unwrap_or_else(|| json!({ "fencingToken": FencingToken::MIN.get() }));
@@ -116,7 +122,11 @@ fn find_held_key(sidecar: &SidecarClient<'_>, key: &Key) -> Result<Value, CliErr
     if is_free(&state) {
         let permits = describe_other_permits(sidecar, key);
         return Err(CliError::Failed(if permits.is_empty() {
-            format!("{found}; if it is held under another policy, specify that with --policy")
+            let option = match sidecar.location {
+                Some(_) => "--set keys.prefix=PREFIX",
+                None => "--policy",
+            };
+            format!("{found}; if it is held under another policy, specify that with {option}")
         } else {
             let permits = permits.join("\n  ");
             format!("to break a permit, specify the permit's key:\n  {permits}")
@@ -136,6 +146,13 @@ fn find_held_key(sidecar: &SidecarClient<'_>, key: &Key) -> Result<Value, CliErr
     Ok(state)
 }
 
+/// Returns the holders that are leases of this sidecar. Beside those, no other holder has a token.
+fn local_leases(state: &Value) -> Vec<Value> {
+    let is_local = |holder: &&Value| state["local"] == true && holder["fencingToken"].is_u64();
+    let holders = array_items(&state["holders"]);
+    holders.filter(is_local).cloned().collect()
+}
+
 /// Returns how long to wait for a break, which takes up to two ttls at another sidecar. A holder
 /// that is being renewed has at least a third of its ttl left.
 fn response_timeout(holders: &[Value]) -> Duration {
@@ -151,6 +168,8 @@ struct BreakCall<'a> {
     /// Only a lease from before this instant may stand in for the one that was shown. `None` if
     /// that one's token is exact.
     granted_before: Option<Instant>,
+    /// The leases that were shown for this sidecar. A response lists only those of the others.
+    local_leases: Vec<Value>,
 }
 
 impl BreakCall<'_> {
@@ -162,7 +181,8 @@ impl BreakCall<'_> {
     fn break_shown_lease(&self, holder: &Value) -> Result<Value, CliError> {
         let (problem, granted_before) = match self.send(holder) {
             Err(CliError::NotBroken(problem))
-                if problem["leases"].is_array()
+                if (problem["leases"].is_array()
+                    || (problem["code"] == "other_lease" && !self.local_leases.is_empty()))
                     && let Some(granted_before) = self.granted_before =>
             {
                 (problem, granted_before)
@@ -177,7 +197,8 @@ impl BreakCall<'_> {
         };
         let waited = clock::now().saturating_since(granted_before);
 
-        let leases: Vec<Value> = array_items(&problem["leases"]).cloned().collect();
+        let mut leases = self.local_leases.clone();
+        leases.extend(array_items(&problem["leases"]).cloned());
         let selected = self.args.select(&leases, token_of, describe_holder);
         let lease = selected.map_err(|error| count_omitted_leases(error, &problem))?;
         if !is_older_than(millis(&lease["heldForMs"]), waited) {

@@ -128,6 +128,9 @@ pub(crate) async fn a_run_is_broken_without_a_running_sidecar(backend: &str) {
     let mut run = start_pawl(&fixture, &variables, &run);
     fixture.wait_for_line("started");
 
+    let other_key = format!("break -y --reason INC-7 {target}/free");
+    start_pawl(&fixture, &variables, &other_key).assert_exit_with(1, "with --set keys.prefix=");
+
     let args = format!("break -y --reason INC-7 {target}");
     start_pawl(&fixture, &variables, &args).assert_exit_with(0, "broke the lease");
 

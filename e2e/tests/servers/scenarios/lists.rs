@@ -7,10 +7,12 @@ use pawl_e2e::{
         requests::{acquire, call},
     },
 };
+use pawl_fixtures::cli::{CliFixture, EXIT_USAGE};
 use tokio::process::Command;
 
 use super::{
-    private_sidecars::backend_url, shared_keys::start_two_sidecars, shared_servers::environment,
+    breaks::start_break, private_sidecars::backend_url, shared_keys::start_two_sidecars,
+    shared_servers::environment,
 };
 
 /// Both another sidecar and a private one print each key once, with its owner, host and token.
@@ -49,6 +51,7 @@ pub(crate) async fn any_host_lists_the_keys_of_another(backend: &str) {
 }
 
 /// A sidecar shows its own shared leases, and then the oldest one of each other sidecar.
+/// `pawl break` offers them all.
 pub(crate) async fn a_sharer_sees_the_sharers_of_another_sidecar(backend: &str) {
     let [one, other] = start_two_sidecars(backend).await;
     let key = format!("{backend}/sharers");
@@ -63,4 +66,9 @@ pub(crate) async fn a_sharer_sees_the_sharers_of_another_sidecar(backend: &str) 
     let holders = state["holders"].as_array().unwrap();
     let owners: Vec<_> = holders.iter().map(|holder| &holder["owner"]).collect();
     assert_eq!(owners, ["r2", "r4", "r1"], "{state}");
+
+    let refusal = start_break(&CliFixture::new(""), &one, &key).assert_exit(EXIT_USAGE);
+    for owner in ["r1", "r2", "r3", "r4"] {
+        assert!(refusal.contains(&format!("\n  {owner} ")), "{refusal}");
+    }
 }
