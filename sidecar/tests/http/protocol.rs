@@ -169,7 +169,7 @@ fn unknown_query_parameters_are_400() {
         ("DELETE", "/v1/leases/x?done=false&keep=1s"),
         ("DELETE", "/v1/leases/x?wait=1s"),
         ("DELETE", "/v1/once/p/k?wait=-1s"),
-        ("DELETE", "/v1/once/p/k?occurrence=a"),
+        ("DELETE", "/v1/once/p/k?run=a"),
         ("POST", "/v1/once/p/k?keep=1s"),
     ] {
         let response = sidecar.call(method, path, "");
