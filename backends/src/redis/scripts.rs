@@ -51,6 +51,7 @@ pub static ACQUIRE: LazyLock<Script> = script!(
     include_str!("scripts/pause.lua"),
     include_str!("scripts/acquire_free.lua"),
     include_str!("scripts/common.lua"),
+    include_str!("scripts/hints.lua"),
     include_str!("scripts/queue.lua"),
     include_str!("scripts/acquire.lua")
 );
@@ -63,6 +64,7 @@ pub static RELEASE: LazyLock<Script> = script!(
     include_str!("scripts/clock.lua"),
     include_str!("scripts/pause.lua"),
     include_str!("scripts/common.lua"),
+    include_str!("scripts/hints.lua"),
     include_str!("scripts/queue.lua"),
     include_str!("scripts/release.lua")
 );
@@ -84,6 +86,7 @@ pub static ABANDON: LazyLock<Script> = script!(
     include_str!("scripts/clock.lua"),
     include_str!("scripts/pause.lua"),
     include_str!("scripts/common.lua"),
+    include_str!("scripts/hints.lua"),
     include_str!("scripts/queue.lua"),
     include_str!("scripts/abandon.lua")
 );
@@ -157,10 +160,10 @@ pub static INSPECT: LazyLock<Script> = script!(
     include_str!("scripts/inspect.lua")
 );
 
-/// Takes one step of a scan for keys that may be held. It has no lock, and so no prelude.
+/// Takes one step of a scan for keys that may be held.
 pub static SCAN: LazyLock<Script> = script!(
     "#!lua flags=no-writes,allow-cross-slot-keys\n",
-    "local call = redis.call\n",
+    include_str!("scripts/scan_prelude.lua"),
     include_str!("scripts/clock.lua"),
     include_str!("scripts/scan.lua")
 );
@@ -180,7 +183,7 @@ pub static WRITE_BREAK: LazyLock<Script> = script!(
     include_str!("scripts/prelude.lua"),
     include_str!("scripts/clock.lua"),
     include_str!("scripts/common.lua"),
-    include_str!("scripts/queue.lua"),
+    include_str!("scripts/hints.lua"),
     include_str!("scripts/break_note.lua"),
     include_str!("scripts/write_break.lua")
 );

@@ -1,5 +1,5 @@
 //! Times every feature through every interface, each against a plain cycle over HTTP at the same
-//! sidecar. The keys and sizes are those of no test, so that a fix for a test's input gains nothing.
+//! sidecar. The keys and sizes are those of no test, so that tuning for a test gains nothing.
 
 mod caller;
 mod filter;
@@ -87,7 +87,7 @@ async fn measure_server(
     scene.check_no_loss().await
 }
 
-/// Returns the medians of the rounds: of the ratio, of the feature's µs, and of the reference's µs.
+/// Returns the rounds' medians of the ratio, the feature's µs and the reference's µs.
 async fn compare(
     scene: &Scene,
     feature: Feature,

@@ -54,7 +54,8 @@ impl Engine {
     ///
     /// # Errors
     /// Returns [`EngineError::Backend`], [`EngineError::LimitReached`],
-    /// [`EngineError::Overloaded`], [`EngineError::PolicyRefused`] or [`EngineError::PolicyDraining`].
+    /// [`EngineError::Overloaded`], [`EngineError::PolicyRefused`] or
+    /// [`EngineError::PolicyDraining`].
     pub async fn list_keys(
         &self,
         policy: &Policy,

@@ -110,7 +110,7 @@ impl Capacity {
         if window > self.window && now < self.saturated_until {
             window = window.min(self.grow_cautiously(now, latency, queue_delay));
         }
-        // A few calls prove only a small window. Keep a larger one while the latency stays the same.
+        // A few calls prove only a small window. Keep a larger one while the latency is steady.
         if latency <= target && !has_slowed_down {
             window = window.max(self.window);
         }
