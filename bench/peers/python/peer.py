@@ -1,19 +1,71 @@
-"""Runs and times the cycles of Pawl's Python client and of redis-py in one process.
+"""Runs and times the cycles of Pawl's Python client, bare HTTP calls and redis-py in one process.
 
 It has the commands `open`, `cycles`, `connect` and `time` of the Go program next to it. Cycles
 always have fresh keys.
 """
 
+import contextlib
 import itertools
+import json
 import os
+import socket
 import statistics
 import sys
 import time
+from collections.abc import Callable, Iterator
 
+import httptools
 import pawl
 import redis
 
 FRESH_KEYS = (f"fresh/{os.getpid()}/{number}" for number in itertools.count())
+
+
+class BareConnection:
+    """Makes plain calls on one kept connection, with the HTTP parser of Pawl's client."""
+
+    def __init__(self, address: str) -> None:
+        host, port = address.rsplit(":", 1)
+        self._address = address
+        self._socket = socket.create_connection((host, int(port)))
+        self._parser = httptools.HttpResponseParser(self)
+        self._body = b""
+        self._is_complete = False
+
+    def on_body(self, part: bytes) -> None:
+        self._body += part
+
+    def on_message_complete(self) -> None:
+        self._is_complete = True
+
+    def call(self, method: str, path: str, status: int) -> bytes:
+        """Returns the body of the response, which must have this status."""
+        self._body = b""
+        self._is_complete = False
+        head = f"{method} {path} HTTP/1.1\r\nHost: {self._address}\r\nContent-Length: 0\r\n\r\n"
+        self._socket.sendall(head.encode())
+
+        while not self._is_complete:
+            data = self._socket.recv(65536)
+            if not data:
+                sys.exit("the sidecar closed the connection")
+            self._parser.feed_data(data)
+
+        if self._parser.get_status_code() != status:
+            sys.exit(f"{method} failed: {self._body!r}")
+        return self._body
+
+
+def open_bare(address: str) -> Callable[[str], contextlib.AbstractContextManager[None]]:
+    connection = BareConnection(address)
+
+    @contextlib.contextmanager
+    def lock(key: str) -> Iterator[None]:
+        grant = json.loads(connection.call("POST", f"/v1/locks/-/{key}", 200))
+        yield
+        connection.call("DELETE", f"/v1/leases/{grant['leaseId']}", 204)
+
+    return lock
 
 
 def open_pawl(address):
@@ -72,7 +124,7 @@ def release(lease: pawl.Lease | None) -> bool:
 
 
 def main():
-    kinds = {"pawl": open_pawl, "redis-py": open_redis_py}
+    kinds = {"pawl": open_pawl, "bare": open_bare, "redis-py": open_redis_py}
     clients = {}
 
     for line in sys.stdin:
