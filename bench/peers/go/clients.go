@@ -29,6 +29,8 @@ func open(kind, address string) client {
 	switch kind {
 	case "lean":
 		return openLean(strings.Split(address, ","))
+	case "bare":
+		return openBare(address)
 	case "pawl":
 		return openPawl(address)
 	case "redsync":

@@ -4,6 +4,7 @@
 //
 // Its argument is the path of the compiled client.
 
+import http from "node:http";
 import { createInterface } from "node:readline";
 import { setTimeout } from "node:timers/promises";
 import Redis from "ioredis";
@@ -16,11 +17,44 @@ const KINDS = {
     const locks = new Client({ url: `http://${address}` });
     return (key) => locks.lock(key);
   },
+  /** Plain calls with `node:http`, as an application without a client library would make them. */
+  bare(address) {
+    const { hostname, port } = new URL(`http://${address}`);
+    const sidecar = { hostname, port, agent: new http.Agent({ keepAlive: true }) };
+    const post = { ...sidecar, method: "POST", headers: { "Content-Type": "application/json" } };
+
+    return async (key) => {
+      const grant = await send({ ...post, path: `/v1/locks/-/${key}` }, 200, '{"wait":"30s"}');
+      const path = `/v1/leases/${JSON.parse(grant).leaseId}`;
+      return { release: () => send({ ...sidecar, method: "DELETE", path }, 204) };
+    };
+  },
   redlock(address) {
     const redlock = new Redlock([new Redis(`redis://${address}`)]);
     return (key) => redlock.acquire([key], 10_000);
   },
 };
+
+/** Resolves to the body of the response, which must have the expected status. */
+function send(options, expectedStatus, body) {
+  return new Promise((resolve, reject) => {
+    const request = http.request(options, (response) => {
+      let text = "";
+      response.setEncoding("utf8");
+      response.on("data", (chunk) => {
+        text += chunk;
+      });
+      response.on("end", () => {
+        if (response.statusCode === expectedStatus) {
+          resolve(text);
+        } else {
+          reject(new Error(`the sidecar responded with ${response.statusCode}: ${text}`));
+        }
+      });
+    });
+    request.on("error", reject).end(body);
+  });
+}
 
 /** Each operation of `time` resolves to false if it was refused or skipped. */
 const OPERATIONS = {
