@@ -1,8 +1,13 @@
+import com.google.gson.JsonParser;
 import dev.pawl.client.PawlClient;
 import java.io.BufferedInputStream;
 import java.io.IOException;
 import java.io.InputStream;
 import java.net.Socket;
+import java.net.URI;
+import java.net.http.HttpClient;
+import java.net.http.HttpRequest;
+import java.net.http.HttpResponse;
 import java.nio.charset.StandardCharsets;
 import java.util.ArrayList;
 import java.util.Arrays;
@@ -74,6 +79,7 @@ final class Peer {
 
   private static Client open(String kind, String address) throws IOException {
     return switch (kind) {
+      case "bare" -> new Bare(address);
       case "lean" -> new Lean(address);
       case "pawl" -> PawlClient.builder().url("http://" + address).build()::lock;
       case "curator" -> curator(address);
@@ -167,6 +173,38 @@ final class Peer {
       lock.lock();
       return lock::unlock;
     };
+  }
+
+  /** Makes plain calls through the JDK's HTTP client, as an application without Pawl's would. */
+  private static final class Bare implements Client {
+    private final HttpClient http =
+        HttpClient.newBuilder().version(HttpClient.Version.HTTP_1_1).build();
+    private final String url;
+
+    Bare(String address) {
+      url = "http://" + address;
+    }
+
+    @Override
+    public AutoCloseable lock(String key) throws IOException, InterruptedException {
+      String grant = send("POST", "/v1/locks/-/" + key, 200);
+      String leaseId = JsonParser.parseString(grant).getAsJsonObject().get("leaseId").getAsString();
+      return () -> send("DELETE", "/v1/leases/" + leaseId, 204);
+    }
+
+    private String send(String method, String path, int expectedStatus)
+        throws IOException, InterruptedException {
+      HttpRequest request =
+          HttpRequest.newBuilder(URI.create(url + path))
+              .method(method, HttpRequest.BodyPublishers.noBody())
+              .build();
+
+      HttpResponse<String> response = http.send(request, HttpResponse.BodyHandlers.ofString());
+      if (response.statusCode() != expectedStatus) {
+        throw new IOException(response.statusCode() + ": " + response.body());
+      }
+      return response.body();
+    }
   }
 
   /** Speaks just enough HTTP/1.1 for the sidecar's responses. */
