@@ -1,18 +1,37 @@
-//! Times the operations of Pawl's Rust client. It has the commands `connect` and `time` of the Go
-//! program next to it, and is a program of its own so that it can be optimized.
+//! Times the operations of Pawl's Rust client. It has the commands `open`, `cycles`, `connect` and
+//! `time` of the Go program next to it, and is a program of its own so that it can be optimized.
+//! Cycles always have fresh keys.
 
-use std::{convert::Infallible, error::Error, io::stdin};
+use std::{collections::HashMap, convert::Infallible, error::Error, io::stdin, time::Duration};
 
 use pawl_client::{Client, OnceOutcome};
 use tokio::time::Instant;
 
+use crate::cycles::Locker;
+
+mod bare;
+mod cycles;
+
 #[tokio::main(flavor = "current_thread")]
 async fn main() -> Result<(), Box<dyn Error>> {
     let mut client = None;
+    let mut lockers = HashMap::new();
 
     for line in stdin().lines() {
         let line = line?;
-        match *line.split(' ').collect::<Vec<_>>() {
+        match *line.split_whitespace().collect::<Vec<_>>() {
+            ["open", name, kind, address] => {
+                lockers.insert(name.to_owned(), Locker::open(kind, address).await?);
+                println!("done");
+            }
+            ["cycles", name, count, think_us, hold_us] => {
+                let locker = lockers.get_mut(name).ok_or("`open` must come first")?;
+                let think = Duration::from_micros(think_us.parse()?);
+                let hold = Duration::from_micros(hold_us.parse()?);
+
+                let [acquire, release, total] = locker.cycles(count.parse()?, think, hold).await?;
+                println!("done {acquire} {release} {total}");
+            }
             ["connect", "pawl", address] => {
                 client = Some(Client::builder().url(format!("http://{address}")).build()?);
                 println!("done");
