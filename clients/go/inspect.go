@@ -35,18 +35,15 @@ func (t *httpTransport) holder(ctx context.Context, policy, key string) (*Holder
 
 // inspect returns the context's error if that ends the request.
 func (t *httpTransport) inspect(ctx context.Context, policy, key string) (*keyState, error) {
-	limited, cancel := context.WithTimeout(ctx, inspectTimeout)
-	defer cancel()
-
 	path := "/v1/locks/" + url.PathEscape(policy) + "/" + url.PathEscape(key)
-	response, err := t.send(limited, http.MethodGet, path, nil, http.StatusOK)
+	x, err := t.send(ctx, http.MethodGet, path, nil, http.StatusOK, time.Now().Add(inspectTimeout))
 	if err != nil {
 		return nil, cmp.Or(ctx.Err(), err)
 	}
-	defer response.Body.Close()
+	defer x.finish()
 
 	var state keyState
-	content, err := io.ReadAll(response.Body)
+	content, err := io.ReadAll(x)
 	if err == nil {
 		err = json.Unmarshal(content, &state)
 	}

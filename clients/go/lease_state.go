@@ -1,7 +1,6 @@
 package pawl
 
 import (
-	"context"
 	"errors"
 	"sync"
 	"time"
@@ -90,18 +89,15 @@ func (s *leaseState) sendRelease() error {
 		kind, timeout = releaseGiveUp, giveUpTimeout
 	}
 
-	ctx, cancel := context.WithTimeout(context.Background(), timeout)
-	defer cancel()
-	return s.stream.release(ctx, kind)
+	return s.stream.release(kind, time.Now().Add(timeout))
 }
 
 // sendMark marks the run. Repeating the request is safe, even if an earlier one took effect.
 func (s *leaseState) sendMark() error {
-	ctx, cancel := context.WithTimeout(context.Background(), min(markTimeout, s.untilDeadline()))
-	defer cancel()
+	giveUpAt := time.Now().Add(min(markTimeout, s.untilDeadline()))
 
 	for {
-		err := s.stream.release(ctx, releaseMark)
+		err := s.stream.release(releaseMark, giveUpAt)
 		if !errors.Is(err, ErrUnavailable) {
 			return err
 		}
@@ -113,9 +109,10 @@ func (s *leaseState) sendMark() error {
 			return &Error{Kind: ErrLost, Reason: end.reason, Detail: end.detail}
 		}
 
-		if sleep(ctx, markRetryDelay) != nil {
+		if time.Until(giveUpAt) <= markRetryDelay {
 			return err
 		}
+		time.Sleep(markRetryDelay)
 	}
 }
 

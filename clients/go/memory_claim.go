@@ -2,7 +2,6 @@ package pawl
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"slices"
 	"strings"
@@ -75,7 +74,7 @@ func (c *claim) catchUp() {
 	}
 }
 
-func (c *claim) release(_ context.Context, kind releaseKind) error {
+func (c *claim) release(kind releaseKind, _ time.Time) error {
 	m := c.sidecar
 	m.mu.Lock()
 	defer m.mu.Unlock()

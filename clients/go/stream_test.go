@@ -83,13 +83,34 @@ func TestFormattingNeverRevealsTheLeaseID(t *testing.T) {
 		t.Fatal(err)
 	}
 	lease.Release()
-	<-lease.state.stream.(*httpStream).ctx.Done()
+	<-lease.state.stream.(*httpStream).done
 
 	for _, verb := range []string{"%v", "%+v", "%#v", "%s", "%q"} {
 		if text := fmt.Sprintf(verb, lease); strings.Contains(text, secretLeaseID) {
 			t.Errorf("%s prints %s", verb, text)
 		}
 	}
+}
+
+// connectPair returns both ends of a TCP connection.
+func connectPair(t *testing.T) (conn *drainableConn, peer net.Conn) {
+	listener, err := net.Listen("tcp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer listener.Close()
+
+	socket, err := net.Dial("tcp", listener.Addr().String())
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { socket.Close() })
+
+	if peer, err = listener.Accept(); err != nil {
+		t.Fatal(err)
+	}
+	t.Cleanup(func() { peer.Close() })
+	return &drainableConn{Conn: socket}, peer
 }
 
 func TestDrainedWaitsForPendingDataAndKeepsTheConnection(t *testing.T) {
@@ -99,19 +120,11 @@ func TestDrainedWaitsForPendingDataAndKeepsTheConnection(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	listener, err := net.Listen("tcp", "127.0.0.1:0")
-	check(err)
-	defer listener.Close()
-	socket, err := net.Dial("tcp", listener.Addr().String())
-	check(err)
-	defer socket.Close()
-	peer, err := listener.Accept()
-	check(err)
-	defer peer.Close()
+	conn, peer := connectPair(t)
 
 	// Once the first byte has been read, the second one is pending.
-	conn, buffer := &drainableConn{Conn: socket}, make([]byte, 1)
-	_, err = peer.Write([]byte("ab"))
+	buffer := make([]byte, 1)
+	_, err := peer.Write([]byte("ab"))
 	check(err)
 	_, err = conn.Read(buffer)
 	check(err)

@@ -25,7 +25,7 @@ type stream interface {
 	// the sidecar.
 	catchUp()
 	// release releases the lease. A mark gets one attempt, because the caller retries it.
-	release(ctx context.Context, kind releaseKind) error
+	release(kind releaseKind, giveUpAt time.Time) error
 	// close ends the stream, which releases the lease too.
 	close()
 }
