@@ -1,5 +1,6 @@
 /** The interface that both the sidecar's HTTP API and the test double implement. */
 
+import { AsyncResource } from "node:async_hooks";
 import type { EnclosingRuns } from "./enclosing-run.js";
 import type { Holder } from "./errors.js";
 import type { AcquireRequest } from "./request.js";
@@ -71,6 +72,8 @@ export abstract class Stream {
   onEvents = () => {};
 
   readonly #events: StreamEvent[] = [];
+  /** The context of the acquire. That of a reused connection belongs to an earlier caller. */
+  readonly #context = new AsyncResource("PawlStream");
   #isCallScheduled = false;
 
   /** Removes and returns the oldest event, if there is one. */
@@ -97,7 +100,7 @@ export abstract class Stream {
       this.#isCallScheduled = true;
       void Promise.resolve().then(() => {
         this.#isCallScheduled = false;
-        this.onEvents();
+        this.#context.runInAsyncScope(this.onEvents);
       });
     }
   }

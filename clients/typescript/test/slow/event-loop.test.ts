@@ -130,3 +130,12 @@ test("a busy worker thread holds its key until it is terminated", async (t) => {
   await using lease = await locks.lock("k", { waitMs: 5000 });
   assert.ok(lease.token > token);
 });
+
+test("check leaves the application's limit on stack traces as it was", async (t) => {
+  const locks = new Client({ url: (await startSidecar(t)).url });
+  const limit = Error.stackTraceLimit;
+
+  await locks.withLock("k", (lease) => lease.check());
+  assert.equal(Error.stackTraceLimit, limit);
+  assert.ok(limit > 0);
+});

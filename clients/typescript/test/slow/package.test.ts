@@ -46,14 +46,18 @@ require("@opentelemetry/api").trace.setGlobalTracerProvider(new TracerProvider()
 new HttpInstrumentation({ requestHook: (span, request) => console.log(request.path) });
 ${LOCK_AND_GET}`;
 
-/** nock 13 forwards a request that matches no mock, but not the destruction of that request. */
+/** nock intercepts sockets, and forwards a request that matches no mock. */
 const CANCELLED_UNDER_NOCK = `
 import assert from "node:assert/strict";
 import nock from "nock";
 import { Client } from "@pawl/client";
 
-nock(process.env.PAWL_URL, { allowUnmocked: true }).post(/locks/, { other: "body" }).reply(500);
+const mocks = nock(process.env.PAWL_URL, { allowUnmocked: true });
+mocks.post(/locks/, { other: "body" }).reply(500);
+mocks.post(/mocked/).reply(423, { code: "held" });
+
 const locks = new Client();
+assert.equal(await locks.tryLock("mocked"), null);
 
 const beforeResponse = new AbortController();
 setImmediate(() => beforeResponse.abort());
@@ -159,8 +163,8 @@ test("the package works in an empty project", async (t) => {
     assert.deepEqual(proxied, [`${env.PAWL_URL}/ordinary`]);
   });
 
-  await t.test("under nock, where a cancelled acquire still gets its response", async () => {
-    await install("nock@13.5.6");
+  await t.test("under nock, which mocks one acquire and forwards cancelled ones", async () => {
+    await install("nock@15.0.7");
     writeFileSync(join(project, "cancelled.mjs"), CANCELLED_UNDER_NOCK);
     await run(process.execPath, "cancelled.mjs");
   });
