@@ -3,6 +3,7 @@ package dev.pawl.client;
 import static java.nio.charset.StandardCharsets.UTF_8;
 
 import java.time.Duration;
+import java.util.LinkedHashSet;
 import java.util.List;
 import java.util.Optional;
 
@@ -15,12 +16,13 @@ record AcquireRequest(String policy, List<String> keys, LockOptions options, Kin
   }
 
   AcquireRequest {
-    keys = List.copyOf(keys).stream().distinct().toList();
+    keys = List.copyOf(keys.size() > 1 ? new LinkedHashSet<>(keys) : keys);
     if (keys.isEmpty()) {
       throw InvalidException.key("the list of keys is empty; pass at least one key");
     }
     for (String key : keys) {
-      if (!UTF_8.newEncoder().canEncode(key)) {
+      // The encoding replaces an unpaired surrogate.
+      if (!new String(key.getBytes(UTF_8), UTF_8).equals(key)) {
         throw InvalidException.key("the key " + key + " is not valid Unicode");
       }
     }

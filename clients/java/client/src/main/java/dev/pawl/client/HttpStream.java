@@ -77,7 +77,7 @@ final class HttpStream implements LeaseStream, Exchange.StreamReader {
 
   @Override
   public void close(Duration timeout) {
-    if (isEnding) {
+    if (isEnding && !exchange.response().isDone()) {
       exchange.poll();
       Threads.awaitUninterruptibly(exchange.response(), Durations.min(timeout, END_TIMEOUT));
     }
