@@ -92,15 +92,23 @@ impl Clock {
         future: impl Future<Output = T>,
     ) -> Option<T> {
         let mut future = pin!(future);
-        let mut timer = Timer::new(self);
+        let mut timer = None;
 
         poll_fn(|cx| {
             // Read the clock first. A pause then cannot hide an output that was ready in time.
-            let expiry = timer.poll_until(deadline, cx);
+            let has_expired = self.now() >= deadline;
             match future.as_mut().poll(cx) {
-                Poll::Ready(output) => Poll::Ready(Some(output)),
-                Poll::Pending => expiry.map(|()| None),
+                Poll::Ready(output) => return Poll::Ready(Some(output)),
+                Poll::Pending if has_expired => return Poll::Ready(None),
+                Poll::Pending => {}
             }
+
+            // Only a future that has to wait needs a timer, and its request is on its way by now.
+            let timer = timer.get_or_insert_with(|| Timer::new(self));
+            if timer.poll_until(deadline, cx).is_ready() {
+                cx.waker().wake_by_ref();
+            }
+            Poll::Pending
         })
         .await
     }

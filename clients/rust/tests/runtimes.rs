@@ -10,6 +10,8 @@
 
 use std::io::{ErrorKind, Read, Write};
 use std::net::{TcpListener, TcpStream};
+use std::pin::pin;
+use std::task::{Context, Waker};
 use std::time::Duration;
 
 use pawl_client::{Client, Lease};
@@ -146,4 +148,29 @@ fn an_idle_connection_outlives_its_runtime_but_not_its_client() {
     }
     drop(client);
     assert_eq!(sidecar.join().unwrap(), 0);
+}
+
+#[test]
+fn a_request_on_an_idle_connection_does_not_wait_for_the_reactor() {
+    let (listener, client) = start_sidecar();
+    let sidecar = std::thread::spawn(move || {
+        let mut connection = accept(&listener);
+        let held = "HTTP/1.1 423 Locked\r\ncontent-length: 2\r\n\r\n{}";
+        respond(&mut connection, held);
+        connection
+    });
+
+    let runtime = runtime();
+    let lease = runtime.block_on(client.try_lock("k").into_future());
+    assert!(lease.unwrap().is_none());
+    let mut connection = sidecar.join().unwrap();
+
+    let _context = runtime.enter();
+    let mut acquire = pin!(client.lock("k").into_future());
+    let mut cx = Context::from_waker(Waker::noop());
+    assert!(acquire.as_mut().poll(&mut cx).is_pending());
+
+    let mut method = [0; 4];
+    connection.read_exact(&mut method).unwrap();
+    assert_eq!(&method, b"POST");
 }

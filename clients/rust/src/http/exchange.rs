@@ -3,7 +3,7 @@
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, ready};
+use std::task::{Context, Poll, Waker, ready};
 
 use hyper::body::{Body, Bytes, Incoming};
 use hyper::client::conn::http1::{self, Connection, SendRequest};
@@ -72,47 +72,59 @@ impl Exchange {
 
     /// Returns the next part of the response. Do not call it again after the end or an error.
     pub(super) fn poll_part(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<ResponsePart>> {
-        match self.poll_response(cx) {
-            Poll::Pending if self.is_connection_done => {
-                Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()))
+        loop {
+            // Each poll of the connection reads the socket, so take first what it has delivered.
+            let mut delivery = self.poll_delivered();
+            if delivery.is_pending() {
+                self.poll_connection(cx);
+                delivery = self.poll_delivered();
             }
-            part => part.map_err(io::Error::other),
+
+            if delivery.is_pending() && self.is_connection_done {
+                return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
+            }
+            if let Some(part) = ready!(delivery).map_err(io::Error::other)? {
+                return Poll::Ready(Ok(part));
+            }
         }
     }
 
-    fn poll_response(&mut self, cx: &mut Context<'_>) -> Poll<hyper::Result<ResponsePart>> {
-        loop {
-            // hyper passes the connection's errors on to the response.
-            if let Some(connection) = self
-                .connection
-                .as_mut()
-                .filter(|_| !self.is_connection_done)
-            {
-                self.is_connection_done = connection.poll_without_shutdown(cx).is_ready();
-            }
-
-            let response = match &mut self.phase {
-                Phase::Body(response) => response,
-                Phase::Head(head) => {
-                    self.phase = Phase::Body(ready!(head.as_mut().poll(cx))?);
-                    continue;
-                }
-            };
-
-            let status = response.status();
-            let Some(frame) = ready!(Pin::new(response.body_mut()).poll_frame(cx)) else {
-                let body = std::mem::take(&mut self.error_body);
-                return Poll::Ready(Ok(ResponsePart::End(status, body)));
-            };
-
-            let data = frame?.into_data().unwrap_or_default();
-            if status == StatusCode::OK {
-                return Poll::Ready(Ok(ResponsePart::Data(data)));
-            }
-            if self.error_body.len() < MAX_ERROR_BYTES {
-                self.error_body.extend_from_slice(&data);
-            }
+    fn poll_connection(&mut self, cx: &mut Context<'_>) {
+        // hyper passes the connection's errors on to the response.
+        if !self.is_connection_done
+            && let Some(connection) = &mut self.connection
+        {
+            self.is_connection_done = connection.poll_without_shutdown(cx).is_ready();
         }
+    }
+
+    /// Takes the head or a frame of the body. Returns `None` if it is no part for the caller.
+    fn poll_delivered(&mut self) -> Poll<hyper::Result<Option<ResponsePart>>> {
+        // The connection delivers only while this exchange polls it, so no task has to be woken.
+        let cx = &mut Context::from_waker(Waker::noop());
+
+        let response = match &mut self.phase {
+            Phase::Body(response) => response,
+            Phase::Head(head) => {
+                self.phase = Phase::Body(ready!(head.as_mut().poll(cx))?);
+                return Poll::Ready(Ok(None));
+            }
+        };
+
+        let status = response.status();
+        let Some(frame) = ready!(Pin::new(response.body_mut()).poll_frame(cx)) else {
+            let body = std::mem::take(&mut self.error_body);
+            return Poll::Ready(Ok(Some(ResponsePart::End(status, body))));
+        };
+
+        let data = frame?.into_data().unwrap_or_default();
+        if status == StatusCode::OK {
+            return Poll::Ready(Ok(Some(ResponsePart::Data(data))));
+        }
+        if self.error_body.len() < MAX_ERROR_BYTES {
+            self.error_body.extend_from_slice(&data);
+        }
+        Poll::Ready(Ok(None))
     }
 }
 

@@ -7,13 +7,19 @@ use std::task::{Context, Poll};
 
 use hyper::rt::ReadBufCursor;
 use rustix::io::Errno;
-use rustix::net::{RecvFlags, Shutdown};
+use rustix::net::{RecvFlags, SendFlags, Shutdown};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpStream, UnixStream};
 
 use super::address::Address;
 
 const READ_SIZE: usize = 4096;
+
+#[cfg(not(target_vendor = "apple"))]
+const NO_SIGPIPE: SendFlags = SendFlags::NOSIGNAL;
+/// There is no such flag here. Tokio's sockets have the option `SO_NOSIGPIPE` instead.
+#[cfg(target_vendor = "apple")]
+const NO_SIGPIPE: SendFlags = SendFlags::empty();
 
 trait Stream: AsyncRead + AsyncWrite + AsFd + Send + Unpin {
     /// Deregisters the socket from its runtime.
@@ -103,7 +109,11 @@ impl hyper::rt::Write for Socket {
         cx: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut *self.0).poll_write(cx, bytes)
+        // Tokio would first wait until its reactor has seen that the socket is writable.
+        match rustix::net::send(self.0.as_fd(), bytes, NO_SIGPIPE) {
+            Err(Errno::AGAIN) => Pin::new(&mut *self.0).poll_write(cx, bytes),
+            result => Poll::Ready(Ok(result?)),
+        }
     }
 
     fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
