@@ -1,4 +1,4 @@
-"""The limit that the client adds to those of httptools."""
+"""What the client adds to httptools: a limit, and the reuse of a connection."""
 
 import pytest
 
@@ -16,3 +16,22 @@ def test_an_endless_head_is_refused():
 def test_the_body_does_not_count_as_head():
     body = b"x" * 100_000
     assert ResponseParser().feed(b"HTTP/1.1 200 OK\r\n\r\n" + body) == body
+
+
+def test_each_response_has_its_own_limit_and_end() -> None:
+    parser = ResponseParser()
+    parser.feed(b"HTTP/1.1 200 OK\r\nContent-Length: 100000\r\n\r\n" + b"x" * 100_000)
+    assert parser.is_reusable
+
+    parser.reset()
+    parser.feed(b"HTTP/1.1 200 OK\r\nname: ")
+    assert not parser.is_complete
+    with pytest.raises(MalformedResponse):
+        parser.feed(b"x" * 100_000)
+
+
+def test_garbage_after_a_response_prevents_reuse() -> None:
+    parser = ResponseParser()
+    with pytest.raises(MalformedResponse):
+        parser.feed(b"HTTP/1.1 204 No Content\r\n\r\ngarbage")
+    assert not parser.is_reusable
