@@ -30,15 +30,22 @@ class AsyncWork:
     """The block and the threads of one share."""
 
     def __init__(self, share: Share[AsyncDriver]) -> None:
-        self.has_ended = asyncio.Event()
         self.block: Block | None = None
         """The block that a loss cancels."""
         self.has_stopped_threads = False
         """Whether a release has cancelled a valid lease, because threads were still running."""
 
         self._share = share
+        # Exists once a task has waited for the end.
+        self._has_ended: asyncio.Event | None = None
         self._threads: set[asyncio.Future[Any]] = set()
         share.subscribe(self._schedule_end)
+
+    async def wait_for_end(self, timeout: float | None) -> None:
+        """Waits until a share that is still held ends, or for `timeout`."""
+        self._has_ended = self._has_ended or asyncio.Event()
+        with contextlib.suppress(TimeoutError):
+            await asyncio.wait_for(self._has_ended.wait(), timeout)
 
     def add_thread(self, thread: asyncio.Future[Any]) -> None:
         """Makes a release wait for a thread."""
@@ -69,12 +76,16 @@ class AsyncWork:
         return cancellation
 
     def _schedule_end(self) -> None:
+        if self._share.is_released and not self._has_ended:
+            return
+
         # Any thread may notice the loss, even after the loop was closed.
         with contextlib.suppress(RuntimeError):
             self._share.driver.loop.call_soon_threadsafe(self._signal_end)
 
     def _signal_end(self) -> None:
-        self.has_ended.set()
+        if self._has_ended:
+            self._has_ended.set()
         if not self.block or self._share.is_released:
             return
 
