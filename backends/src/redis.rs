@@ -349,6 +349,10 @@ impl RedisBackend {
     async fn check_permissions(&self) -> Result<Vec<Finding>, BackendError> {
         let connection = self.manager.connection().await?;
         let report = self.scripts.probe(&connection).await?;
+        if self.confirmation.replicas > 0 {
+            // Scripts cannot call `WAIT`. For no replicas, it returns at once.
+            connection.call(redis::cmd("WAIT").arg(0).arg(0)).await?;
+        }
 
         let mut findings = Vec::from_iter(health::clock_finding(report.clock_millis));
         if !(report.can_publish && connection.receives_hints()) {

@@ -31,6 +31,7 @@ mod conformance;
 mod contenders;
 mod fixture;
 mod lists;
+mod logins;
 mod maintenance;
 mod marks;
 mod nemesis;

@@ -430,6 +430,12 @@ async fn permissions_are_checked_before_a_lock_is_attempted() {
             ErrorCategory::Config,
             "{missing}: {error}"
         );
+        // `+@all` would also allow a flush.
+        let advice = error.to_string();
+        assert!(
+            advice.contains("+zadd") && !advice.contains("@all"),
+            "{advice}"
+        );
         let restored = if missing == "resetkeys" {
             "~pawl:*".to_owned()
         } else {
@@ -448,4 +454,20 @@ async fn permissions_are_checked_before_a_lock_is_attempted() {
         "{findings:?}"
     );
     b.expect_granted(&hold).await;
+}
+
+#[tokio::test]
+async fn the_permission_to_wait_is_checked_if_grants_wait_for_replicas() {
+    let server = start_server(&[]);
+    let open = |wait_replicas| {
+        let mut config = RedisConfig::new(server.url());
+        config.wait_replicas = wait_replicas;
+        open_backend(config)
+    };
+    open(1).backend.check().await.unwrap();
+
+    let _: String = server.run(&["ACL", "SETUSER", "default", "-wait"]);
+    open(0).backend.check().await.unwrap();
+    let error = open(1).backend.check().await.unwrap_err();
+    assert!(error.to_string().contains("+wait"), "{error}");
 }
