@@ -136,7 +136,8 @@ fn execute(
         // The write may wait in its queue for one timeout, and then take another.
         let written_by = now.saturating_add(backend.call_timeout() * 2);
         state.postpone_release(slot, written_by.saturating_add(RESPONSE_LIFETIME));
-        if let Ok(broken) = state.break_lease(now, backend, key, token, reason) {
+        if let Ok(mut broken) = state.break_lease(now, backend, key, token, reason) {
+            broken.free_in = broken.free_in.max(RESPONSE_LIFETIME);
             return BreakMessage::Broken(broken);
         }
     }

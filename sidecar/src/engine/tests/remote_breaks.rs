@@ -123,6 +123,20 @@ fn the_response_arrives_although_the_owner_releases_at_once() {
 }
 
 #[test]
+fn the_time_until_the_key_is_free_includes_the_life_of_the_response() {
+    with_two_sidecars(async |holder, on_call| {
+        let lease = holder.grant("a");
+        // Its reported expiry has passed by then, so nothing else keeps the key closed.
+        holder.advance_secs(11).await;
+
+        let broken = break_lease(on_call, "a", token(&lease)).await.unwrap();
+
+        holder.advance(broken.free_in).await;
+        on_call.grant("a");
+    });
+}
+
+#[test]
 fn a_request_that_is_read_late_spares_the_next_lease_and_seals_the_hold() {
     with_two_sidecars(async |holder, on_call| {
         let first = holder.grant("a");
