@@ -104,6 +104,35 @@ fn callers_that_disagree_never_exceed_the_largest_count() {
 }
 
 #[test]
+fn a_waiter_finds_the_last_free_permit_without_a_grace_period() {
+    with_harness(SPEC, async |harness| {
+        let rival = harness.another_sidecar();
+        rival.apply_policies(vec![settings("p", SPEC)]);
+        let driver = rival.start_engine();
+        run_tasks().await;
+        let leases = take_all(&rival, 23).await;
+        rival.release(&leases[7].lease_id).await.unwrap();
+        run_tasks().await;
+
+        // The clock stands still, so no grace period could end.
+        for _ in 0..5 {
+            let mut waiter = harness.begin_acquire("gpu", permits(23, 30)).unwrap();
+            let mut result = None;
+            for _ in 0..20 {
+                result = result.or_else(|| poll_once(&mut waiter));
+                run_tasks().await;
+            }
+
+            let lease = result.expect("the acquire has not finished").unwrap();
+            assert_eq!(lease.permit, Some(7));
+            harness.release(&lease.lease_id).await.unwrap();
+            harness.advance_secs(1).await;
+        }
+        driver.abort();
+    });
+}
+
+#[test]
 fn waiters_are_served_in_order_and_know_their_position() {
     with_harness(SPEC, async |harness| {
         let leases = take_all(&harness, 3).await;

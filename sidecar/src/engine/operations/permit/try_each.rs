@@ -2,7 +2,8 @@
 //!
 //! A try-lock of a held key waits for a grace period, in case a release is on its way. Here one
 //! such period serves all permits: the try of a random permit comes first, and the others are then
-//! only inspected. A further permit is tried only if it may be free, and never two at once.
+//! only inspected. A further permit is tried only if it may be free, and never two at once. A caller
+//! that will queue if it finds none needs no grace period, and starts with the inspections.
 
 use std::time::Duration;
 
@@ -30,28 +31,46 @@ pub(super) struct TryOutcome {
     pub(super) is_certain: bool,
 }
 
+impl TryOutcome {
+    const fn certain(result: PermitResult) -> Self {
+        Self {
+            result,
+            is_certain: true,
+        }
+    }
+}
+
 impl PermitAcquire {
     /// Takes a permit that is free, or else returns the most relevant refusal.
     pub(super) async fn try_each(&self) -> TryOutcome {
-        let mut is_certain = true;
-        let result = self.find_permit(&mut is_certain).await;
-        TryOutcome { result, is_certain }
-    }
-
-    async fn find_permit(&self, is_certain: &mut bool) -> PermitResult {
-        let mut order: Vec<_> = (0..).zip(&self.keys.permits).collect();
-        order.shuffle(&mut rand::rng());
+        let order = self.shuffle_permits();
 
         // This searches from the end, so that the first batches have permits that are still new.
         if let Some((number, key)) = order.iter().rfind(|(_, key)| !self.is_closed_locally(key)) {
             match self.try_with_grace(*number, key).await {
                 Err(EngineError::Held { .. }) => {}
-                result => return result,
+                result => return TryOutcome::certain(result),
             }
         }
+        self.find_permit(&order).await
+    }
 
+    /// Like [`Self::try_each`], but may miss a permit whose release is on its way.
+    pub(super) async fn try_each_without_grace(&self) -> PermitResult {
+        self.find_permit(&self.shuffle_permits()).await.result
+    }
+
+    fn shuffle_permits(&self) -> Vec<(u8, &Key)> {
+        let mut order: Vec<_> = (0..).zip(&self.keys.permits).collect();
+        order.shuffle(&mut rand::rng());
+        order
+    }
+
+    /// Inspects the permits in this order, and tries each that may be free.
+    async fn find_permit(&self, order: &[(u8, &Key)]) -> TryOutcome {
+        let mut is_certain = true;
         let mut refusals = Vec::new();
-        let mut remaining = &order[..];
+        let mut remaining = order;
         let mut batch_size = FIRST_BATCH_SIZE;
         while !remaining.is_empty() {
             let batch;
@@ -65,14 +84,16 @@ impl PermitAcquire {
                     continue;
                 }
 
-                *is_certain &= self.is_closed_locally(key);
+                is_certain &= self.is_closed_locally(key);
                 match self.try_one(*number, key).await {
                     Err(refusal @ EngineError::Held { .. }) => refusals.push(refusal),
-                    result => return result,
+                    result => return TryOutcome::certain(result),
                 }
             }
         }
-        Err(most_relevant(refusals))
+
+        let result = Err(most_relevant(refusals));
+        TryOutcome { result, is_certain }
     }
 
     async fn try_one(&self, number: u8, key: &Key) -> PermitResult {
