@@ -1,4 +1,5 @@
-//! Measures the client libraries, each against the usual library of its language on the same Redis.
+//! Measures the client libraries, each against the usual library of its language on the same Redis,
+//! and against bare calls through its own HTTP library.
 
 use pawl_e2e::{
     server::redis::{RedisOptions, RedisServer},
@@ -16,11 +17,12 @@ use crate::{
 type StartPeer = fn(&Bench) -> Result<PeerProcess, Error>;
 
 /// The prefix of each language's rows, its program, and the kind of its reference client.
-const LANGUAGES: [(&str, StartPeer, &str); 4] = [
+const LANGUAGES: [(&str, StartPeer, &str); 5] = [
     ("python", PeerProcess::python, "redis-py"),
     ("node", PeerProcess::node, "redlock"),
     ("java", PeerProcess::java, "redisson"),
     ("go", PeerProcess::go, "redsync"),
+    ("rust", |_| PeerProcess::rust(), "rslock"),
 ];
 
 pub(super) async fn measure(bench: &mut Bench) -> Result<(), Error> {
@@ -34,12 +36,13 @@ pub(super) async fn measure(bench: &mut Bench) -> Result<(), Error> {
             let sidecar = SidecarProcess::start_with_identity(place, &redis_spec(port)).await;
             let server = format!("127.0.0.1:{port}");
             peer.open("pawl", "pawl", sidecar.api).await?;
+            peer.open("bare", "bare", sidecar.api).await?;
             peer.open(theirs, theirs, server).await?;
 
             // A runtime that compiles at run time needs thousands of cycles to reach its speed.
             if place == "local" {
                 let count = 5 * bench.settings.cycles;
-                for client in ["pawl", theirs] {
+                for client in ["pawl", "bare", theirs] {
                     let [_, _, _] = peer.send(&format!("cycles {client} {count} 0 0")).await?;
                 }
             }
@@ -52,6 +55,16 @@ pub(super) async fn measure(bench: &mut Bench) -> Result<(), Error> {
                 theirs,
             };
             comparison.run(bench, &mut peer).await?;
+
+            // A near server hides the least of a client's own time.
+            if place == "local" {
+                let against_bare = Comparison {
+                    row: &format!("{language}-bare"),
+                    theirs: "bare",
+                    ..comparison
+                };
+                against_bare.run(bench, &mut peer).await?;
+            }
         }
     }
     Ok(())
