@@ -1,6 +1,8 @@
 /** The idle connections to one sidecar. */
 
 import type { NetConnectOpts } from "node:net";
+// The global timers of jsdom are numbers, which have no `unref`.
+import { clearTimeout, setTimeout } from "node:timers";
 import { Connection, type ConnectionOwner } from "./connection.js";
 
 const MAX_IDLE_CONNECTIONS = 256;

@@ -61,3 +61,13 @@ test("a connection is closed after a response that nobody requested", async (t) 
   assert.deepEqual(await locks.holder("k"), HOLDER);
   assert.equal(sockets.length, 2);
 });
+
+test("a connection is kept where timers are numbers, as in jsdom", async (t) => {
+  const { locks, sockets } = await setUp(t, (socket) => socket.write(RESPONSE));
+  const { setTimeout } = globalThis;
+  t.mock.method(globalThis, "setTimeout", (run: () => void, ms: number) => +setTimeout(run, ms));
+
+  assert.deepEqual(await locks.holder("k"), HOLDER);
+  assert.deepEqual(await locks.holder("k"), HOLDER);
+  assert.equal(sockets.length, 1);
+});
