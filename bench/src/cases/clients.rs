@@ -1,5 +1,5 @@
 //! Measures the client libraries, each against the usual library of its language on the same Redis,
-//! and against bare calls through its own HTTP library.
+//! and against plain calls through an HTTP library.
 
 use pawl_e2e::{
     server::redis::{RedisOptions, RedisServer},
