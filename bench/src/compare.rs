@@ -60,7 +60,7 @@ pub(crate) struct Comparison<'a> {
     pub(crate) workload: Workload,
     /// The name of Pawl's client in the peer program.
     pub(crate) ours: &'a str,
-    /// The sidecars that this client uses.
+    /// The sidecars whose backend calls are counted for this client, if any.
     pub(crate) sidecars: &'a [&'a SidecarProcess],
     /// The name of the reference client, which also appears in the results.
     pub(crate) theirs: &'a str,
@@ -91,12 +91,8 @@ impl Comparison<'_> {
             theirs.push(self.run_round(peer, self.theirs, settings).await?);
         }
 
-        let calls = self.settled_calls().await?;
         let cycles: f64 = ours.iter().map(|round| round.cycles).sum();
-        let acquires_per_cycle = (calls.acquires - calls_before.acquires) / cycles;
-        self.workload
-            .check_acquires(acquires_per_cycle)
-            .map_err(|error| format!("{}: {error}", self.row))?;
+        let backend_calls = self.calls_per_cycle(calls_before, cycles).await?;
 
         let mut ratios: Vec<f64> = std::iter::zip(&ours, &theirs)
             .map(|(ours, theirs)| ours.value / theirs.value)
@@ -107,8 +103,26 @@ impl Comparison<'_> {
         let mut measurement = Measurement::new(median(&mut ratios), details);
         // `median` has sorted the ratios.
         measurement.range = Some([ratios[0], ratios[ratios.len() - 1]]);
-        measurement.backend_calls = Some((calls.total - calls_before.total) / cycles);
+        measurement.backend_calls = backend_calls;
         bench.record(self.row, measurement)
+    }
+
+    /// Returns the backend calls for each cycle since `before`, and fails if they contradict the
+    /// workload.
+    async fn calls_per_cycle(
+        self,
+        before: BackendCalls,
+        cycles: f64,
+    ) -> Result<Option<f64>, Error> {
+        if self.sidecars.is_empty() {
+            return Ok(None);
+        }
+
+        let calls = self.settled_calls().await?;
+        self.workload
+            .check_acquires((calls.acquires - before.acquires) / cycles)
+            .map_err(|error| format!("{}: {error}", self.row))?;
+        Ok(Some((calls.total - before.total) / cycles))
     }
 
     async fn settled_calls(self) -> Result<BackendCalls, Error> {

@@ -60,6 +60,8 @@ pub(super) async fn measure(bench: &mut Bench) -> Result<(), Error> {
             if place == "local" {
                 let against_bare = Comparison {
                     row: &format!("{language}-bare"),
+                    // Both sides use the sidecar, so its count of calls says nothing about one.
+                    sidecars: &[],
                     theirs: "bare",
                     ..comparison
                 };
