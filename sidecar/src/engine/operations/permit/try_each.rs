@@ -2,8 +2,8 @@
 //!
 //! A try-lock of a held key waits for a grace period, in case a release is on its way. Here one
 //! such period serves all permits: the try of a random permit comes first, and the others are then
-//! only inspected. A further permit is tried only if it may be free, and never two at once. A caller
-//! that will queue if it finds none needs no grace period, and starts with the inspections.
+//! only inspected. A further permit is tried only if it may be free, and never two at once. A
+//! caller that will queue if it finds none needs no grace period, and starts with the inspections.
 
 use std::time::Duration;
 
