@@ -1,10 +1,10 @@
 //! Terminates the process if its event loop is blocked.
 //!
-//! Each daemon has one event loop. If a call blocks it (a log pipe that nobody reads, a file system
-//! that hangs), leases are not renewed and callers get no response, yet no error is raised. A
-//! liveness probe is not a safe remedy: it makes the kubelet send SIGTERM, after which a sidecar
-//! can release leases whose holders are still working. Instead, the process monitors its event loop
-//! from a separate thread, and exits without releasing any lease.
+//! Each daemon has one event loop. If a call blocks it, as on a file system that hangs, leases are
+//! not renewed and callers get no response, yet no error is raised. A liveness probe is not a safe
+//! remedy: it makes the kubelet send SIGTERM, after which a sidecar can release leases whose
+//! holders are still working. Instead, the process monitors its event loop from a separate thread,
+//! and exits without releasing any lease.
 //!
 //! The thread counts its own sleeps instead of reading a clock. If the whole process is stopped,
 //! suspended or throttled, the thread stalls along with the loop, so the watchdog does not fire.
