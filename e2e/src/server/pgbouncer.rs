@@ -3,12 +3,11 @@
 use std::{
     fs,
     net::{Ipv4Addr, TcpStream},
-    thread,
     time::Duration,
 };
 
+use pawl_fixtures::wait::wait_for;
 use tempfile::TempDir;
-use tokio::time::Instant;
 
 use super::{
     ChildProcess, ProgramSpec, free_port,
@@ -81,12 +80,13 @@ impl PgBouncer {
             &dir.path().join("log"),
         );
 
-        let start = Instant::now();
-        while TcpStream::connect((Ipv4Addr::LOCALHOST, port)).is_err() {
-            let is_starting = start.elapsed() < STARTUP_TIMEOUT && !process.has_exited();
-            assert!(is_starting, "pgbouncer does not listen: {}", process.log());
-            thread::sleep(Duration::from_millis(20));
-        }
+        wait_for("pgbouncer to listen")
+            .within(STARTUP_TIMEOUT)
+            .with_log(&|| process.log())
+            .block_until(|| {
+                assert!(!process.has_exited(), "pgbouncer exited: {}", process.log());
+                TcpStream::connect((Ipv4Addr::LOCALHOST, port)).is_ok()
+            });
 
         Self {
             port,

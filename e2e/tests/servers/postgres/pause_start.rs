@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use pawl_backends::postgres::PostgresMode;
 use pawl_e2e::{
-    harness::{AcquireRequestExt as _, BackendHandle, acquire_request, ttl},
+    harness::{AcquireRequestExt as _, BackendHandle, acquire_request, ttl, wait_for},
     server::postgres::{PostgresOptions, PostgresServer},
 };
 use tokio::time::sleep;
@@ -109,9 +109,9 @@ async fn a_checkpoint_from_before_the_promotion_does_not_start_the_pause() {
     let standby = start_long_running_standby(&primary).await;
     // Leave many pages to write, so that the throttled checkpoint takes minutes.
     primary.sql("CREATE TABLE pages AS SELECT generate_series(1, 100000)");
-    while standby.sql("SELECT to_regclass('pages') IS NULL") == ["t"] {
-        sleep(Duration::from_millis(20)).await;
-    }
+    wait_for("the table to reach the standby")
+        .until(async || standby.sql("SELECT to_regclass('pages') IS NULL") == ["f"])
+        .await;
 
     primary.crash();
     standby.promote();

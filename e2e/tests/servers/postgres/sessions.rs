@@ -215,9 +215,7 @@ fn assert_partition_frees_key(ttl: Duration) {
         ..PostgresOptions::default()
     });
     let holder = start_holder_behind(&link, &server, "k", ttl);
-    while holder.renewal_count() == 0 {
-        thread::sleep(Duration::from_millis(5));
-    }
+    wait_for("a renewal").block_until(|| holder.renewal_count() > 0);
     assert_eq!(count_advisory_locks(&server), 1);
 
     link.cut();
