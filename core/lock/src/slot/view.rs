@@ -217,6 +217,7 @@ impl Slot {
         };
 
         attempt.last_call_at = *started_at;
+        attempt.last_call_delay += delay;
         if let Some(entry) = acquire.and_then(|request| request.queue_entry.as_mut()) {
             entry.age += delay;
         }
