@@ -291,7 +291,7 @@ fn a_job_that_leaves_gpg_agent_or_ssh_agent_behind_ends_and_is_marked() {
     for (program, job, stop_agent) in [
         (
             "gpg-agent",
-            "echo data | gpg --homedir . --batch --passphrase secret --symmetric > data.gpg",
+            "echo data > data && gpg --homedir . --batch --passphrase secret --symmetric data",
             "gpg-connect-agent --homedir . --no-autostart killagent /bye | grep OK",
         ),
         (
