@@ -259,7 +259,8 @@ paths:
         - name: occurrence
           in: query
           description: The only run to forget. By default, all are forgotten.
-          schema: { allOf: [{ $ref: "#/components/schemas/Occurrence" }, { type: string, minLength: 1 }] }
+          # With an `allOf` of `Occurrence`, a generated Java client does not compile.
+          schema: { type: string, minLength: 1, maxLength: 128, pattern: "^[^\\x00-\\x1f\\x7f]*$" }
         - name: wait
           in: query
           description: How long to queue for the key. Default `acquire.wait`, at most `acquire.maxWait`.
@@ -889,8 +890,12 @@ components:
             required: [key]
             properties:
               key: { $ref: "#/components/schemas/Key" }
-              reason: { $ref: "#/components/schemas/KeyState/properties/reason" }
-              confirmed: { $ref: "#/components/schemas/KeyState/properties/confirmed" }
+              # A `$ref` would make generators declare this enum, whose `held` collides with that of `Code` in Go.
+              reason:
+                description: As in `KeyState`.
+                type: string
+                enum: [held, overdue, lock_delay, min_hold, reserved, contended, recovering]
+              confirmed: { description: As in `KeyState`., type: boolean }
               waitingSidecars: { description: Sidecars in the backend's queue., type: integer, minimum: 0 }
               holders:
                 description: One for each sidecar that holds the key, as the backend has it.

@@ -76,7 +76,7 @@ fn schemathesis_finds_nothing() {
         String::from_utf8_lossy(&output.stderr)
     );
     assert!(
-        stdout.contains("Tested: 13"),
+        stdout.contains("Tested: 14"),
         "every operation must be tested: {stdout}"
     );
     assert_eq!(
