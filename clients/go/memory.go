@@ -162,6 +162,8 @@ func (m *MemorySidecar) acquire(
 		c.end(endReleased)
 		return nil, grant{}, err
 	}
+	// A waiter that skips if the key is held may have looked before this grant.
+	defer m.wakeWaiters()
 	return c, c.lease(), nil
 }
 
