@@ -145,7 +145,10 @@ async fn a_webhook_that_blocks_the_label_causes_an_event() {
     let events: Api<Event> = Api::namespaced(harness.client.clone(), NAMESPACE);
     let failures = async || {
         let params = ListParams::default().fields("reason=PodUpdateFailed");
-        events.list(&params).await.unwrap().items
+        let mut failures = events.list(&params).await.unwrap().items;
+        // The webhook may also block the annotation that makes a new pod reload its policies.
+        failures.retain(|event| event.action.as_deref() == Some("Patch/pawl.dev/leading"));
+        failures
     };
     wait_for("an event")
         .until(async || !failures().await.is_empty())

@@ -80,7 +80,7 @@ async fn helm_adopts_a_crd_that_was_applied_server_side() {
 #[ignore = "follows the documentation on a server of its own"]
 async fn rendered_manifests_can_be_applied_again_with_a_new_image() {
     let harness = ChartHarness::start().await;
-    let install = documented("docs/gitops.md", "helm template");
+    let install = documented("docs/gitops.md", "helm template pawl ");
 
     run(&harness, &install);
     run(
