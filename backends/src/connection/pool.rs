@@ -45,8 +45,9 @@ impl<C> Drop for RequestGuard<'_, C> {
             Some(true) => self.client.record_activity(),
             // A request that is cancelled early says nothing about the connections.
             None if self.sent_at.elapsed() < MIN_TIMEOUT => {}
-            _ if self.client.was_active_since(self.sent_at) => {}
-            _ => self.client.discard(),
+            _ if !self.client.was_active_since(self.sent_at) => self.client.discard(),
+            None => self.client.record_hung_request(self.sent_at),
+            Some(false) => {}
         }
     }
 }

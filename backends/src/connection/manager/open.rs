@@ -12,6 +12,7 @@ use std::{
 
 use parking_lot::Mutex;
 use tokio::{
+    sync::watch,
     task::yield_now,
     time::{Instant, sleep},
 };
@@ -36,6 +37,9 @@ pub struct OpenConnection<C> {
     /// slow, and can be [revived](Self::revive).
     pub(super) silent: CancellationToken,
     pending: Mutex<PendingCalls>,
+    /// When the latest request was sent that hung while others got responses. That only happens in
+    /// a [pool](crate::connection::pool).
+    hung_request: watch::Sender<Option<Instant>>,
 }
 
 /// Names a connection in the debug log, as in `redis#3`.
@@ -80,6 +84,7 @@ impl<C> OpenConnection<C> {
             discarded: closed.child_token(),
             silent: CancellationToken::new(),
             pending: Mutex::default(),
+            hung_request: watch::Sender::default(),
         }
     }
 
@@ -94,6 +99,7 @@ impl<C> OpenConnection<C> {
             discarded: self.discarded.clone(),
             silent: CancellationToken::new(),
             pending: Mutex::default(),
+            hung_request: watch::Sender::default(),
         }
     }
 
@@ -152,6 +158,20 @@ impl<C> OpenConnection<C> {
     /// Returns whether any data has arrived since `instant`.
     pub(crate) fn was_active_since(&self, instant: Instant) -> bool {
         self.pending.lock().last_activity_at >= Some(instant)
+    }
+
+    /// Records that a request got no response, although the connection stays in use.
+    pub(crate) fn record_hung_request(&self, sent_at: Instant) {
+        self.hung_request
+            .send_modify(|latest| *latest = Some(sent_at).max(*latest));
+    }
+
+    /// Waits until a request has hung that was sent after the instant that `since` returns by then.
+    /// Cancel safe.
+    pub(crate) async fn hung_request_since(&self, since: impl Fn() -> Instant) {
+        let mut latest = self.hung_request.subscribe();
+        // This cannot fail, because `self` has the sender.
+        drop(latest.wait_for(|sent_at| *sent_at > Some(since())).await);
     }
 
     /// Returns the delay before the next connection, so that a server that closes every connection

@@ -4,7 +4,10 @@ use std::time::Duration;
 
 use futures::future::join_all;
 use pawl_e2e::{
-    harness::{TIMEOUT, assert_busy, assert_extended, next_stream_event, renew_request, wait_for},
+    harness::{
+        AcquireRequestExt as _, LONG_TTL, TIMEOUT, assert_busy, assert_extended, next_stream_event,
+        renew_request, wait_for,
+    },
     http::EventStream,
     server::{
         kubernetes::{ApiProxy, InjectedError, KubernetesServer},
@@ -12,7 +15,7 @@ use pawl_e2e::{
     },
     sidecar::SidecarProcess,
 };
-use pawl_lock::backend::{CallOutcome, ErrorCategory};
+use pawl_lock::backend::{BackendEvent, CallOutcome, ErrorCategory};
 use tokio::time::{Instant, timeout};
 
 use super::fixture::{MIN_TTL, TestNamespace, attempt, shared_server, start_sidecar};
@@ -108,6 +111,36 @@ async fn a_lease_survives_silent_connections() {
         assert_lease_survives(MIN_TTL),
         assert_lease_survives(MIN_TTL * 2)
     );
+}
+
+/// Some requests hang on the silent connections of the pool, and others succeed on new ones. So the
+/// pool is kept, but its watch must not be.
+#[tokio::test]
+async fn a_watch_on_a_silent_connection_is_replaced() {
+    let namespace = TestNamespace::new(shared_server()).await;
+    let proxy = TcpProxy::start(namespace.server.port()).await;
+    let holder = namespace.spawn_backend_at(&format!("https://127.0.0.1:{}", proxy.port()));
+    let rival = namespace.spawn_backend();
+    let hold = attempt(LONG_TTL);
+    holder.expect_granted(&hold).await;
+
+    let expect_hint_of_a_new_waiter = async || {
+        holder.clear_events();
+        let waiter = attempt(LONG_TTL).queued_with_ttl(LONG_TTL);
+        rival.expect_busy(&waiter).await;
+        let is_wanted = |event: &_| matches!(event, BackendEvent::Wanted { .. });
+        holder.expect_event(is_wanted).await;
+        rival.abandon(&waiter).await;
+    };
+    expect_hint_of_a_new_waiter().await;
+    // This leaves a connection in the pool, beside that of the watch.
+    holder.inspect(&hold.key).await;
+
+    proxy.set_fault(ProxyFault::StallExisting);
+    let inspect = |_| timeout(Duration::from_secs(2), holder.backend.inspect(&hold.key));
+    join_all((0..8).map(inspect)).await;
+
+    expect_hint_of_a_new_waiter().await;
 }
 
 /// The outcome of a call whose response was lost is read back. The attempt is the only holder, and

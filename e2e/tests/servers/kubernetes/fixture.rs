@@ -129,8 +129,12 @@ impl<'a> TestNamespace<'a> {
 
     /// Spawns a backend that reaches the server through `api_proxy`.
     pub(super) fn spawn_backend_behind(&self, api_proxy: &ApiProxy) -> BackendHandle {
+        self.spawn_backend_at(&api_proxy.url())
+    }
+
+    pub(super) fn spawn_backend_at(&self, url: &str) -> BackendHandle {
         let mut access = self.server.config_for(&self.account);
-        access.cluster_url = api_proxy.url().parse().unwrap();
+        access.cluster_url = url.parse().unwrap();
         spawn_backend(KubernetesConfig {
             access: ApiAccess::Explicit(Box::new(access)),
             ..self.config()

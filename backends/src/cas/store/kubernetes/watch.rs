@@ -17,6 +17,7 @@ use futures::{
 use http::StatusCode;
 use k8s_openapi::api::coordination::v1::Lease;
 use kube::{api::WatchEvent, core::Status};
+use parking_lot::Mutex;
 use pawl_lock::{BackendError, Instant, record::heartbeat::HeartbeatId};
 use tokio::time::sleep;
 
@@ -35,6 +36,9 @@ const MAX_WATCHES: usize = 16;
 /// The maximum duration of a watch. The request asks the server to close it after 290 s, so a watch
 /// that lasts longer must be on a dead connection.
 const WATCH_TIMEOUT: Duration = Duration::from_mins(5);
+/// How long a watch is trusted whatever becomes of other requests, so that a slow server does not
+/// get a new list after each timeout.
+const MIN_WATCH_TIME: Duration = Duration::from_secs(5);
 
 impl KubernetesStore {
     /// Starts and stops watches as `watcher` requests, and reports their changes to it. Never
@@ -148,6 +152,7 @@ impl KubernetesStore {
             .body(Vec::new())
             .map_err(errors::invalid_request)?;
 
+        let last_event_at = Mutex::new(tokio::time::Instant::now());
         let report_events = async {
             let mut events = pin!(client.request_events::<Lease>(request).await?);
             while let Some(event) = events.try_next().await? {
@@ -158,11 +163,18 @@ impl KubernetesStore {
                     WatchEvent::Error(status) => return Err(kube::Error::Api(status)),
                 };
                 *failures = 0;
+                *last_event_at.lock() = tokio::time::Instant::now();
                 if let Some((name, stored)) = self.lease_mapper.named_record(lease) {
                     watcher.on_change(&name, exists.then_some(stored), self.wall_clock_ms());
                 }
             }
             Ok(())
+        };
+
+        // Whatever has silenced another connection of the pool may have silenced this one too.
+        let may_be_silenced = async {
+            sleep(MIN_WATCH_TIME).await;
+            client.hung_request_since(|| *last_event_at.lock()).await;
         };
 
         tokio::select! {
@@ -171,6 +183,7 @@ impl KubernetesStore {
                 error => self.transport_error(&error),
             }),
             () = client.out_of_use() => Ok(()),
+            () = may_be_silenced => Ok(()),
             () = sleep(WATCH_TIMEOUT) => Ok(()),
         }
     }
