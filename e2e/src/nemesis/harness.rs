@@ -9,7 +9,7 @@ use tokio::{task::block_in_place, time::sleep};
 
 use super::{
     operation::{IDLE_POLICY, MAX_HOLD, PLAIN_POLICY},
-    plan::{BackendSetup, SIDECAR_COUNT},
+    plan::{BackendSetup, CURRENT_SIDECAR, SIDECAR_COUNT},
 };
 use crate::{
     server::{
@@ -217,10 +217,10 @@ impl SimulatedPod {
 
         let name = format!("pod-{number}");
         // The other version starts both before and after this one has set up the server.
-        let sidecar = if number.is_multiple_of(2) {
-            SidecarProcess::start_other_version(&environment, &name, policies.path()).await
-        } else {
+        let sidecar = if number == CURRENT_SIDECAR {
             SidecarProcess::start_with_policy_dir(&environment, &name, policies.path()).await
+        } else {
+            SidecarProcess::start_other_version(&environment, &name, policies.path()).await
         };
 
         Self {

@@ -12,6 +12,9 @@ use crate::{
 /// The number of sidecars that share the servers.
 pub const SIDECAR_COUNT: usize = 3;
 
+/// The sidecar that always runs this version. In a mixed run, the others run the other one.
+pub(super) const CURRENT_SIDECAR: usize = 1;
+
 /// An index that no sidecar has, for history entries that concern no particular sidecar.
 pub(super) const NO_SIDECAR: usize = SIDECAR_COUNT;
 
