@@ -41,13 +41,14 @@ struct RequestGuard<'a, C> {
 
 impl<C> Drop for RequestGuard<'_, C> {
     fn drop(&mut self) {
+        let has_hung = self.sent_at.elapsed() >= MIN_TIMEOUT;
         match self.is_success {
             Some(true) => self.client.record_activity(),
             // A request that is cancelled early says nothing about the connections.
-            None if self.sent_at.elapsed() < MIN_TIMEOUT => {}
+            None if !has_hung => {}
             _ if !self.client.was_active_since(self.sent_at) => self.client.discard(),
-            None => self.client.record_hung_request(self.sent_at),
-            Some(false) => {}
+            _ if has_hung => self.client.record_hung_request(self.sent_at),
+            _ => {}
         }
     }
 }

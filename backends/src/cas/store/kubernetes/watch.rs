@@ -40,6 +40,13 @@ const WATCH_TIMEOUT: Duration = Duration::from_mins(5);
 /// get a new list after each timeout.
 const MIN_WATCH_TIME: Duration = Duration::from_secs(5);
 
+/// Why a watch has ended without an error.
+enum WatchEnd {
+    Closed,
+    /// Another request has hung. That may only mean that the server is slow.
+    MaybeSilenced,
+}
+
 impl KubernetesStore {
     /// Starts and stops watches as `watcher` requests, and reports their changes to it. Never
     /// returns.
@@ -99,8 +106,12 @@ impl KubernetesStore {
         let watch = async {
             let mut failures = 0;
             loop {
-                let result = self.list_and_watch(watcher, &query, &mut failures).await;
-                watches::wait_before_restart(&mut failures, result).await;
+                match self.list_and_watch(watcher, &query, &mut failures).await {
+                    // No resync, which would make every waiter and hold call a slow server at once.
+                    // Their next calls notice a deletion that the list cannot report.
+                    Ok(WatchEnd::MaybeSilenced) => failures = 0,
+                    result => watches::wait_before_restart(&mut failures, result.map(drop)).await,
+                }
             }
         };
 
@@ -137,7 +148,7 @@ impl KubernetesStore {
         watcher: &impl StoreWatcher,
         query: &str,
         failures: &mut u32,
-    ) -> Result<(), BackendError> {
+    ) -> Result<WatchEnd, BackendError> {
         self.admit().await?;
         let version = self.list_and_report(watcher, query).await?;
         if *failures > 0 {
@@ -168,7 +179,7 @@ impl KubernetesStore {
                     watcher.on_change(&name, exists.then_some(stored), self.wall_clock_ms());
                 }
             }
-            Ok(())
+            Ok(WatchEnd::Closed)
         };
 
         // Whatever has silenced another connection of the pool may have silenced this one too.
@@ -182,9 +193,9 @@ impl KubernetesStore {
                 kube::Error::Api(status) => self.watch_error(&status),
                 error => self.transport_error(&error),
             }),
-            () = client.out_of_use() => Ok(()),
-            () = may_be_silenced => Ok(()),
-            () = sleep(WATCH_TIMEOUT) => Ok(()),
+            () = client.out_of_use() => Ok(WatchEnd::Closed),
+            () = may_be_silenced => Ok(WatchEnd::MaybeSilenced),
+            () = sleep(WATCH_TIMEOUT) => Ok(WatchEnd::Closed),
         }
     }
 
