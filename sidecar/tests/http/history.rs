@@ -3,6 +3,7 @@
 use std::{os::unix::net::UnixStream, process::Stdio};
 
 use pawl_fixtures::{
+    demo::ChildGuard,
     sidecar::{
         DEFAULT_POLICY, FREE_PORTS, TEST_TIMEOUT, TestSidecar,
         raw::{RawConnection, format_request},
@@ -216,7 +217,7 @@ fn a_callers_text_stays_inside_its_field() {
 fn a_log_that_nobody_reads_stops_no_lock_and_reports_its_gap() {
     let directory = tempfile::tempdir().unwrap();
     let socket = directory.path().join("socket");
-    let mut process = sidecar_command()
+    let process = sidecar_command()
         .args(["--backend", "memory", "--set", "keys.log=['**']"])
         .args(FREE_PORTS)
         .args(["--log-format", "json", "--socket"])
@@ -224,6 +225,7 @@ fn a_log_that_nobody_reads_stops_no_lock_and_reports_its_gap() {
         .stderr(Stdio::piped())
         .spawn()
         .unwrap();
+    let mut process = ChildGuard(process);
     wait_until("the socket", || UnixStream::connect(&socket).is_ok());
 
     // These lines are twice what a pipe holds.
@@ -237,10 +239,10 @@ fn a_log_that_nobody_reads_stops_no_lock_and_reports_its_gap() {
     }
 
     // The gap is reported with the next line, for which the first one that is read makes room.
-    let log = spawn_line_reader(process.stderr.take().unwrap());
+    let log = spawn_line_reader(process.0.stderr.take().unwrap());
     log.recv_timeout(TEST_TIMEOUT).unwrap();
-    kill_process(Pid::from_child(&process), Signal::TERM).unwrap();
-    process.wait().unwrap();
+    kill_process(Pid::from_child(&process.0), Signal::TERM).unwrap();
+    process.0.wait().unwrap();
     let mut lines = log.iter().map(|line| line.parse::<Value>().unwrap());
     assert!(lines.any(|line| line["dropped"].as_u64() > Some(0)));
 }

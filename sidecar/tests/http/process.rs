@@ -2,7 +2,6 @@
 
 use std::{
     io::{BufRead, BufReader},
-    net::{SocketAddr, TcpStream},
     path::{Path, PathBuf},
     process::{Child, Command, Stdio},
     time::Duration,
@@ -10,8 +9,8 @@ use std::{
 
 use pawl_fixtures::{
     demo::{ChildGuard, free_port},
-    sidecar::{TEST_TIMEOUT, TestSidecar, raw::RawConnection, spawn_line_reader},
-    wait::{wait_for, wait_until},
+    sidecar::{TEST_TIMEOUT, TestSidecar, raw::RawConnection},
+    wait::wait_for,
 };
 use rustix::process::Signal;
 
@@ -452,32 +451,6 @@ fn probe_waits_for_the_sidecar_and_explains_why_it_is_not_ready() {
 
     let invalid = spawn_probe("nowhere").wait_with_output().unwrap();
     assert_eq!(invalid.status.code(), Some(64));
-}
-
-/// Nothing reads the log pipe, and the invalid files produce enough lines to fill it.
-#[test]
-fn a_log_that_nobody_reads_stops_no_lock_and_reports_its_gap() {
-    let dir = policy_dir(&[("p.yaml", MEMORY_POLICY)]);
-    for n in 0..900 {
-        std::fs::write(dir.path().join(format!("{n}.yaml")), "spec: [").unwrap();
-    }
-    let address = SocketAddr::from(([127, 0, 0, 1], free_port()));
-    let mut command = sidecar_command(dir.path());
-    command.env("PAWL_LISTEN", address.to_string());
-    let mut child = ChildGuard(command.stderr(Stdio::piped()).spawn().unwrap());
-
-    wait_until("the lock API", || TcpStream::connect(address).is_ok());
-    let post = |path: &str, body| RawConnection::connect(address).call("POST", path, body);
-    wait_until("a grant", || post("/v1/locks/p/k", "{}").status == 200);
-
-    // The first line that fits again reports the gap. A run always writes one.
-    let log = spawn_line_reader(child.0.stderr.take().unwrap());
-    let mut runs = 0..;
-    wait_until("the report of the gap", || {
-        let path = format!("/v1/once/p/job-{}", runs.next().unwrap());
-        post(&path, r#"{"keep":"1m"}"#);
-        log.try_iter().any(|it| it.contains("dropped log lines"))
-    });
 }
 
 /// The token file is a FIFO without a writer, so its read hangs like that of a broken file system.
