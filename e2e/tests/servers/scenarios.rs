@@ -1,6 +1,7 @@
 //! Scenarios that run on several servers. Each server's module has the tests that call them.
 
 pub(crate) mod breaks;
+pub(crate) mod bursts;
 pub(crate) mod clocks;
 pub(crate) mod confined_logins;
 pub(crate) mod cron;

@@ -237,13 +237,12 @@ fn describe_end_before_break(key: &Key, has_expired: bool) -> String {
 /// Why new work is refused. Each message has the remedy.
 #[derive(Clone, Copy, PartialEq, Eq, Debug, thiserror::Error)]
 pub enum OverloadCause {
-    /// More calls are queued than the server completes in time. It takes this long for each.
+    /// More calls are queued than the server completes in time.
     #[error(
-        "rejecting new requests because the backend completes only {:.0} calls a second; send \
-         fewer, or check its load and the network",
-        1.0 / .0.as_secs_f64()
+        "rejecting new requests because the backend cannot keep up with them; send fewer, or \
+         check its load and the network"
     )]
-    SaturatedServer(Duration),
+    SaturatedServer,
     /// Renewals are falling behind, and the server takes this long for one.
     #[error(
         "rejecting new requests because the backend takes {} to renew a lease; check its load \

@@ -20,6 +20,7 @@ scenario_tests!("etcd":
 
 mod alone {
     scenario_tests!("etcd":
+        bursts::stalls_cause_no_refusal,
         floods::a_flood_on_a_slow_server_costs_no_lease,
         floods::a_flood_on_a_narrow_link_costs_no_lease,
         private_sidecars::twenty_concurrent_runs_exclude_each_other_and_leave_nothing,

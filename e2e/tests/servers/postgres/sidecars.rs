@@ -19,6 +19,10 @@ mod advisory {
 
     mod alone {
         scenario_tests!("advisory":
+            bursts::stalls_cause_no_refusal,
+            bursts::jitter_causes_no_refusal,
+            bursts::distance_causes_few_refusals,
+            bursts::lists_of_all_keys_cause_no_refusal,
             floods::a_flood_on_a_slow_server_costs_no_lease,
             floods::a_flood_on_a_narrow_link_costs_no_lease,
             private_sidecars::twenty_concurrent_runs_exclude_each_other_and_leave_nothing,

@@ -19,6 +19,9 @@ scenario_tests!("redis":
 
 mod alone {
     scenario_tests!("redis":
+        bursts::stalls_cause_no_refusal,
+        bursts::late_packets_cause_no_refusal,
+        bursts::distance_causes_no_refusal,
         floods::a_flood_on_a_slow_server_costs_no_lease,
         floods::a_flood_on_a_narrow_link_costs_no_lease,
         private_sidecars::twenty_concurrent_runs_exclude_each_other_and_leave_nothing,

@@ -25,7 +25,7 @@ const CALLERS: usize = 200;
 const FLOOD_TIME: Duration = Duration::from_secs(15);
 
 #[derive(Clone, Copy, Debug)]
-enum Request {
+pub(super) enum Request {
     Inspect,
     /// An inspection whose caller disconnects after 50 ms.
     ImpatientInspect,
@@ -51,47 +51,72 @@ async fn flood_sidecars(backend: &str, slow_down: fn(&TcpProxy)) {
     join_all(requests.map(|request| flood_sidecar(backend, slow_down, request))).await;
 }
 
+/// A sidecar that holds leases, and reaches its servers through proxies.
+pub(super) struct Holder {
+    pub(super) sidecar: SidecarProcess,
+    proxies: Vec<TcpProxy>,
+    leases: Vec<String>,
+}
+
+impl Holder {
+    pub(super) async fn start(backend: &str, start_proxy: impl AsyncFn(u16) -> TcpProxy) -> Self {
+        let mut spec = shared_servers::spec(backend);
+        spec["lease"] = json!({ "ttl": "10s" });
+        let mut spec = spec.to_string();
+        let mut proxies = Vec::new();
+        for port in shared_servers::ports(backend) {
+            let proxy = start_proxy(port).await;
+            spec = spec.replace(&format!(":{port}"), &format!(":{}", proxy.port()));
+            proxies.push(proxy);
+        }
+        let sidecar = SidecarProcess::start(&spec.parse().unwrap()).await;
+
+        let mut leases = Vec::new();
+        for _ in 0..LEASES {
+            let body = r#"{"wait": "30s", "maxHold": "1m"}"#;
+            leases.push(acquire(&sidecar, &fresh_key(), body).await.0);
+        }
+
+        // A limited rate would make Redis take seconds for the first call of each script.
+        for request in [Request::Inspect, Request::Cycle] {
+            send(&sidecar, request).await.unwrap();
+        }
+        call(&sidecar, "POST", &format!("{}/renew", leases[0]), "").await;
+
+        Self {
+            sidecar,
+            proxies,
+            leases,
+        }
+    }
+
+    pub(super) async fn count_lost_leases(&self) -> usize {
+        let mut lost = 0;
+        for lease in &self.leases {
+            lost += usize::from(call(&self.sidecar, "GET", lease, "").await.status != 200);
+        }
+        lost
+    }
+}
+
 async fn flood_sidecar(backend: &str, slow_down: fn(&TcpProxy), request: Request) {
-    let mut spec = shared_servers::spec(backend);
-    spec["lease"] = json!({ "ttl": "10s" });
-    let mut spec = spec.to_string();
-    let mut proxies = Vec::new();
-    for port in shared_servers::ports(backend) {
-        let proxy = TcpProxy::start(port).await;
-        spec = spec.replace(&format!(":{port}"), &format!(":{}", proxy.port()));
-        proxies.push(proxy);
-    }
-    let sidecar = SidecarProcess::start(&spec.parse().unwrap()).await;
+    let holder = Holder::start(backend, TcpProxy::start).await;
+    let sidecar = &holder.sidecar;
 
-    let mut leases = Vec::new();
-    for _ in 0..LEASES {
-        let body = r#"{"wait": "30s", "maxHold": "1m"}"#;
-        leases.push(acquire(&sidecar, &fresh_key(), body).await.0);
-    }
-
-    // The limits would make Redis take seconds for the first call of each script.
-    for request in [Request::Inspect, Request::Cycle] {
-        send(&sidecar, request).await.unwrap();
-    }
-    call(&sidecar, "POST", &format!("{}/renew", leases[0]), "").await;
-
-    proxies.iter().for_each(slow_down);
+    holder.proxies.iter().for_each(slow_down);
     let served = Cell::new(0);
     let callers = (0..CALLERS).map(async |_| {
         let mut seconds = interval(Duration::from_secs(1));
         seconds.set_missed_tick_behavior(MissedTickBehavior::Skip);
         loop {
             seconds.tick().await;
-            let is_served = send(&sidecar, request).await.unwrap() == StatusCode::OK;
+            let is_served = send(sidecar, request).await.unwrap() == StatusCode::OK;
             served.update(|count| count + usize::from(is_served));
         }
     });
     drop(timeout(FLOOD_TIME, join_all(callers)).await);
 
-    let mut lost = 0;
-    for lease in &leases {
-        lost += usize::from(call(&sidecar, "GET", lease, "").await.status != 200);
-    }
+    let lost = holder.count_lost_leases().await;
     let served = served.get();
     eprintln!("{backend}, {request:?}: {served} requests served, {lost} leases lost");
     assert_eq!(lost, 0, "{request:?}\n{}", sidecar.log());
@@ -102,7 +127,10 @@ fn fresh_key() -> String {
     format!("floods/{}", rand::random::<u64>())
 }
 
-async fn send(sidecar: &SidecarProcess, request: Request) -> Result<StatusCode, HttpError> {
+pub(super) async fn send(
+    sidecar: &SidecarProcess,
+    request: Request,
+) -> Result<StatusCode, HttpError> {
     let path = SidecarProcess::lock_path(&fresh_key());
     let mut connection = sidecar.connect().await?;
 

@@ -289,14 +289,10 @@ impl CallQueues {
         }
 
         // Leave half of the time for the calls that follow from the queued ones, such as releases.
-        let pace = self.window.capacity.saturated_pace(now)?;
-        let queued: usize = self.queues[1..].iter().map(BTreeMap::len).sum();
-        let wait = pace.saturating_mul(u32::try_from(queued).unwrap_or(u32::MAX));
         let new_work = &self.queues[Lane::Window(CallClass::New).index()];
-        let first_queued_at = new_work.values().next().map_or(now, |item| item.queued_at);
-
-        let is_behind = wait.max(now.saturating_since(first_queued_at)) > call_timeout / 2;
-        is_behind.then_some(OverloadCause::SaturatedServer(pace))
+        let waited = now.saturating_since(new_work.values().next()?.queued_at);
+        let is_behind = waited >= call_timeout / 2 && self.window.capacity.is_saturated(now);
+        is_behind.then_some(OverloadCause::SaturatedServer)
     }
 
     /// Returns whether a renewal is still queued while less than half of its ttl is left.

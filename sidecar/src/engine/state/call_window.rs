@@ -114,8 +114,7 @@ impl CallWindow {
         let fits = pending + self.unanswered < self.capacity.window();
 
         // A saturated server has no time to spare until it is done with the renewals.
-        let must_yield =
-            is_renewing && class == CallClass::New && self.capacity.saturated_pace(now).is_some();
+        let must_yield = is_renewing && class == CallClass::New && self.capacity.is_saturated(now);
 
         (fits && !must_yield && self.is_burst_safe(now, pending))
             || self.probe_at(class).is_some_and(|at| at <= now)

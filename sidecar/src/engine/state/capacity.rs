@@ -21,6 +21,8 @@ pub(super) const SAFE_BURST: usize = 8;
 /// The shortest timeout is divided by this for the time that calls may queue at the server. A
 /// renewal can take several requests, each of which waits that long.
 const QUEUE_DELAY_DIVISOR: u32 = 10;
+/// A response that has queued for at most the queue delay divided by this shows spare capacity.
+const QUICK_RESPONSE_DIVISOR: u32 = 4;
 /// A response within the queue delay divided by this cannot have waited behind slow calls.
 const FAST_RESPONSE_DIVISOR: u32 = 10;
 
@@ -52,9 +54,7 @@ pub(super) struct Capacity {
     window: usize,
     max_window: usize,
     idle_latency: Duration,
-    /// The server's time for each call, as of the last response that came in order.
-    pace: Duration,
-    /// When the last round trip with slow responses began.
+    /// When the last round trip with slow responses began, unless the server has been quick since.
     slow_round_at: Option<Instant>,
     saturated_until: Instant,
     /// When the window last grew after slow responses.
@@ -67,7 +67,6 @@ impl Capacity {
             window: INITIAL_WINDOW,
             max_window,
             idle_latency: Duration::ZERO,
-            pace: Duration::ZERO,
             slow_round_at: None,
             saturated_until: Instant::default(),
             grown_at: Instant::default(),
@@ -79,9 +78,9 @@ impl Capacity {
         self.window
     }
 
-    /// Returns the server's time for each call, if that is what limits the rate of calls.
-    pub(super) fn saturated_pace(&self, now: Instant) -> Option<Duration> {
-        (now < self.saturated_until).then_some(self.pace)
+    /// Returns whether the server's speed is what limits the rate of calls.
+    pub(super) fn is_saturated(&self, now: Instant) -> bool {
+        now < self.saturated_until
     }
 
     /// Records a call that has succeeded at `now`.
@@ -95,19 +94,18 @@ impl Capacity {
         if self.idle_latency.is_zero() || latency < self.idle_latency {
             self.idle_latency = latency;
         }
-        if !sample.has_overtaken {
-            self.pace = pace;
-        }
 
         let queue_delay = timeouts.shortest / QUEUE_DELAY_DIVISOR;
         let target = (self.idle_latency * 2 + queue_delay).min(timeouts.default / 2);
         if latency > target * 3 / 4 {
             self.record_slow_response(now, sample.started_at, timeouts.default);
+        } else if latency <= self.idle_latency * 2 + queue_delay / QUICK_RESPONSE_DIVISOR {
+            self.record_quick_response(sample);
         }
 
         let proven = target.as_nanos() / pace.as_nanos().max(1);
         let mut window = usize::try_from(proven).unwrap_or(usize::MAX);
-        if window > self.window && now < self.saturated_until {
+        if window > self.window && self.is_saturated(now) {
             window = window.min(self.grow_cautiously(now, latency, queue_delay));
         }
         // A few calls prove only a small window. Keep a larger one while the latency is steady.
@@ -144,6 +142,17 @@ impl Capacity {
             }
         }
         self.slow_round_at = Some(now);
+    }
+
+    /// Forgets the slow responses once a later call is quick behind several others. Their cause was
+    /// then a stall or a late packet, and not the load.
+    fn record_quick_response(&mut self, sample: CallSample) {
+        let is_later = self.slow_round_at <= Some(sample.started_at);
+        let was_loaded = sample.in_flight >= self.window.min(SAFE_BURST) && !sample.has_overtaken;
+        if is_later && was_loaded {
+            self.slow_round_at = None;
+            self.saturated_until = Instant::default();
+        }
     }
 }
 
@@ -190,11 +199,31 @@ mod tests {
         record(&mut capacity, [0, 1], 1);
         record(&mut capacity, [10, 1_000], 50);
         record(&mut capacity, [11, 1_001], 51);
-        assert_eq!(capacity.saturated_pace(at(1_001)), None);
+        assert!(!capacity.is_saturated(at(1_001)));
 
         record(&mut capacity, [1_001, 1_201], 10);
-        let pace = Duration::from_millis(20);
-        assert_eq!(capacity.saturated_pace(at(1_201)), Some(pace));
-        assert_eq!(capacity.saturated_pace(at(3_201)), None);
+        assert!(capacity.is_saturated(at(1_201)));
+        assert!(!capacity.is_saturated(at(3_201)));
+    }
+
+    #[test]
+    fn saturation_ends_at_a_later_quick_response_under_load() {
+        let mut capacity = Capacity::new(MAX_WINDOW);
+        record(&mut capacity, [0, 10], 1);
+        record(&mut capacity, [10, 210], 20);
+        record(&mut capacity, [1_010, 1_210], 20);
+
+        // The first was sent during the slow round, and the second was alone.
+        record(&mut capacity, [1_200, 1_211], 20);
+        record(&mut capacity, [1_220, 1_230], 1);
+        assert!(capacity.is_saturated(at(1_230)));
+
+        record(&mut capacity, [1_230, 1_240], SAFE_BURST);
+        assert!(!capacity.is_saturated(at(1_240)));
+        assert!(capacity.window() > 100);
+
+        // The next stall is the first again.
+        record(&mut capacity, [2_010, 2_210], 20);
+        assert!(!capacity.is_saturated(at(2_210)));
     }
 }

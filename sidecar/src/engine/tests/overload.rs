@@ -112,7 +112,7 @@ fn an_overloaded_backend_refuses_only_its_own_new_work() {
 
         let refusal = harness.begin_acquire("new", AcquireOptions::default());
         let refusal = refusal.unwrap_err().to_string();
-        assert!(refusal.contains("the backend completes only"), "{refusal}");
+        assert!(refusal.contains("the backend cannot keep up"), "{refusal}");
         assert!(!refusal.contains("CPU"), "{refusal}");
 
         let other = harness.engine.find_policy("other").unwrap();
