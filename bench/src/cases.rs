@@ -8,6 +8,7 @@ mod growth;
 mod held;
 mod hot_key;
 mod memory;
+mod network;
 mod postgres;
 mod redis;
 mod residue;
@@ -33,6 +34,8 @@ pub enum BenchCase {
     Features,
     /// One key that ten pods compete for, on Redis, Postgres, PgBouncer and etcd.
     HotKey,
+    /// Bursts on Redis and Postgres with stalls and with late packets, against redsync and pgx.
+    Network,
     /// The load that 10, 50 and 100 idle holders or standbys put on each kind of server.
     Fleet,
     /// Cycles, throughput and the hand-over on Redis, against redsync.
@@ -60,6 +63,7 @@ impl BenchCase {
             Self::Clients => clients::measure(bench).await,
             Self::Features => features::measure(bench).await,
             Self::HotKey => hot_key::measure(bench).await,
+            Self::Network => network::measure(bench).await,
             Self::Fleet => fleet::measure(bench).await,
             Self::Redis => redis::measure(bench).await,
             Self::Postgres => postgres::measure(bench).await,

@@ -35,6 +35,9 @@ pub(crate) const HOT_KEY_HOLDS_MS: [u32; 2] = [2, 20];
 /// The number of callers in [`Workload::Throughput`].
 const CONNECTIONS: usize = 64;
 
+/// The number of callers in each of the [`Workload::Bursts`].
+const BURST_SIZE: usize = 200;
+
 /// After this time, a sidecar has released the keys that it retained by default.
 const SETTLE_TIME: Duration = Duration::from_millis(1_200);
 
@@ -47,6 +50,9 @@ pub(crate) enum Workload {
     SameKey,
     /// Many callers without think time, and a fresh key each time. The result is a rate.
     Throughput,
+    /// Callers that arrive together, each with a fresh key. The result is the 99th percentile of
+    /// their times.
+    Bursts,
     /// The clients `NAME` and `NAME-2` pass a key back and forth. The result is a time.
     Handover,
     /// The clients `NAME-0`, `NAME-1` and so on compete for one key. The result is a rate.
@@ -70,7 +76,7 @@ pub(crate) struct Comparison<'a> {
 #[derive(Debug)]
 struct Round {
     cycles: f64,
-    /// The median time in µs, or the cycles per second.
+    /// A time, or the cycles per second.
     value: f64,
     /// The result in words.
     description: String,
@@ -154,6 +160,12 @@ impl Comparison<'_> {
                 let [cycles] = peer.send(&command).await?;
                 let rate = cycles / settings.round_duration.as_secs_f64();
                 (cycles, rate, format!("{rate:.0} cycles/s"))
+            }
+            Workload::Bursts => {
+                // The round is longer, so that it meets several stalls.
+                let command = format!("bursts {client} {BURST_SIZE} {}", 6 * millis);
+                let [cycles, time] = peer.send(&command).await?;
+                (cycles, time, format!("{time:.0} ms"))
             }
             Workload::Handover => {
                 let command = format!("handover {client} {client}-2 {millis}");

@@ -58,8 +58,14 @@ const TABLES: &[ResultTable] = &[
         ("postgres-hot-20ms", "Postgres, 20 ms", "x", Unbounded),
         ("pgbouncer-hot-2ms", "PgBouncer, 2 ms", "x", AtLeast(0.5)),
         ("pgbouncer-hot-20ms", "PgBouncer, 20 ms", "x", Unbounded),
-        ("etcd-hot-2ms", "etcd, 2 ms", "x", Unbounded),
+        ("etcd-hot-2ms", "etcd, 2 ms", "x", AtLeast(1.2)),
         ("etcd-hot-20ms", "etcd, 20 ms", "x", Unbounded),
+    ] },
+    ResultTable { heading: "99th percentile in bursts of 200", cases: "network", rows: &[
+        ("redis-bursts-stalls", "Redis, stalls", "x", AtMost(1.2)),
+        ("redis-bursts-late", "Redis, late packets", "x", AtMost(1.2)),
+        ("postgres-bursts-stalls", "Postgres, stalls", "x", AtMost(1.2)),
+        ("postgres-bursts-late", "Postgres, late packets", "x", AtMost(1.2)),
     ] },
     ResultTable { heading: "cycles on Redis", cases: "redis", rows: &[
         ("redis-hop-fresh", "Redis, one hop: fresh key", "x", AtMost(0.75)),
@@ -70,7 +76,7 @@ const TABLES: &[ResultTable] = &[
         ("redis-local-throughput-go", "Redis, loopback: the same, Go client", "x", Unbounded),
     ] },
     ResultTable { heading: "cycles on other servers", cases: "'postgres etcd zookeeper'", rows: &[
-        ("postgres-hop-fresh", "Postgres, one hop: fresh key", "x", Unbounded),
+        ("postgres-hop-fresh", "Postgres, one hop: fresh key", "x", AtMost(1.0)),
         ("postgres-hop-fresh-row", "Postgres, one hop: fresh key, Row mode", "x", Unbounded),
         ("postgres-hop-same", "Postgres, one hop: same key", "x", Unbounded),
         ("postgres-hop-handover", "Postgres, one hop: hand-over", "x", AtMost(4.0)),

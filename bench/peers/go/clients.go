@@ -39,6 +39,8 @@ func open(kind, address string) client {
 		return openConcurrency(address)
 	case "pgx":
 		return openPgx(address, "SELECT pg_try_advisory_lock("+lockID+")")
+	case "pgx-pool":
+		return pooled(func() client { return open("pgx", address) })
 	case "pgx-wait":
 		return openPgx(address, "SELECT true FROM pg_advisory_lock("+lockID+")")
 	case "pgx-transaction":
@@ -46,6 +48,22 @@ func open(kind, address string) client {
 	}
 	log.Fatal("no such kind of client: ", kind)
 	return nil
+}
+
+// pooled shares maxConnections clients among any number of callers. A lock keeps its client.
+func pooled(openOne func() client) client {
+	idle := make(chan client, maxConnections)
+	for range maxConnections {
+		idle <- openOne()
+	}
+	return func(_ int, key string) func() {
+		lock := <-idle
+		release := lock(0, key)
+		return func() {
+			release()
+			idle <- lock
+		}
+	}
 }
 
 func openPawl(address string) client {

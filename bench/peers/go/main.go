@@ -5,6 +5,7 @@
 //	open NAME KIND ADDRESS               creates a client
 //	cycles NAME COUNT THINK HOLD [KEY]   median µs of an acquire, of a release, and of both
 //	load NAME CONNECTIONS MILLIS         number of cycles, each on a fresh key
+//	bursts NAME CALLERS MILLIS           number of cycles, and their 99th percentile in ms
 //	handover NAME NAME MILLIS            number of hand-overs, and their median µs
 //	contend NAME PODS HOLD MILLIS        grants to NAME-0, NAME-1, …, seconds, longest wait in ms
 //	connect KIND ADDRESS                 selects the client of `time`
@@ -36,6 +37,8 @@ func main() {
 			results = cycles(clients[words[1]], count, micros(words[3]), micros(words[4]), key)
 		case "load":
 			results = load(clients[words[1]], number(words[2]), millis(words[3]))
+		case "bursts":
+			results = bursts(clients[words[1]], number(words[2]), millis(words[3]))
 		case "handover":
 			results = handover(clients[words[1]], clients[words[2]], millis(words[3]))
 		case "contend":

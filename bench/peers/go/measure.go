@@ -13,6 +13,9 @@ import (
 // queueDelay is how long a holder waits before it releases, so that the waiter has time to queue.
 const queueDelay = 5 * time.Millisecond
 
+// burstPause is the time from the end of one burst to the start of the next.
+const burstPause = 30 * time.Millisecond
+
 var lastKey atomic.Int64
 
 // freshKey returns a key that no client has used before.
@@ -71,6 +74,27 @@ func load(lock client, connections int, duration time.Duration) []any {
 	}
 	callers.Wait()
 	return []any{completed.Load()}
+}
+
+// bursts times the cycles of callers that arrive together. The client must pool its connections.
+func bursts(lock client, size int, duration time.Duration) []any {
+	var times []time.Duration
+	for end := time.Now().Add(duration); time.Now().Before(end); time.Sleep(burstPause) {
+		burst := make([]time.Duration, size)
+		start := time.Now()
+		var callers sync.WaitGroup
+		for caller := range burst {
+			callers.Go(func() {
+				lock(0, freshKey())()
+				burst[caller] = time.Since(start)
+			})
+		}
+		callers.Wait()
+		times = append(times, burst...)
+	}
+
+	slices.Sort(times)
+	return []any{len(times), times[len(times)*99/100].Seconds() * 1000}
 }
 
 // handover passes a key back and forth, and measures from the start of a release to the next grant.
