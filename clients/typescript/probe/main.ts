@@ -12,7 +12,7 @@ interface Command {
   call: number;
   key: string;
   keys?: string[];
-  options?: object;
+  options?: Record<string, unknown>;
   inside?: number;
   encloses?: boolean;
   error?: string | null;
@@ -82,7 +82,7 @@ function work(command: Command, call: Call, lease: Lease): Promise<void> {
   });
 }
 
-/** Only the lease of `withLock` nests. Its work lasts until the driver has released that lease. */
+/** Only the work of `withLock` is warned. It lasts until the driver has released that lease. */
 function lockInScope(command: Command, call: Call, options: object): Promise<object> {
   return new Promise((resolve, reject) => {
     const hold = (lease: Lease) => new Promise(() => resolve(adopt(command, call, lease)));
@@ -93,7 +93,13 @@ function lockInScope(command: Command, call: Call, options: object): Promise<obj
 /** Returns the fields of the reply, if it has any. */
 async function execute(command: Command, call: Call): Promise<unknown> {
   const { op, key, keys = key } = command;
-  const options = { ...command.options, signal: call.cancellation.signal };
+  const { reentrant, ...plainOptions } = command.options ?? {};
+  const outer = reentrant ? calls.get(command.inside ?? 0)?.lease : undefined;
+  const options = {
+    ...plainOptions,
+    ...(outer && { reentrant: outer }),
+    signal: call.cancellation.signal,
+  };
   const target = () => required(calls.get(command.call));
   const lease = () => required(target().lease);
 
@@ -105,7 +111,7 @@ async function execute(command: Command, call: Call): Promise<unknown> {
       return client.close();
     case "lock":
     case "tryLock": {
-      if (op === "lock" && (command.encloses || "reentrant" in options)) {
+      if (op === "lock" && command.encloses && !reentrant) {
         return lockInScope(command, call, options);
       }
       const granted = await client[op](keys, options);

@@ -10,8 +10,8 @@ import {
   UnavailableError,
 } from "./errors.js";
 import { HttpTransport } from "./http.js";
-import type { Lease, StreamLease, Work } from "./lease.js";
-import { checkCovers, enclose, findOuter, type Scope, warnIfWaitingFor } from "./nesting.js";
+import type { Lease, Work } from "./lease.js";
+import { enclose, selectOuter } from "./nesting.js";
 import type {
   ClientOptions,
   LeadOptions,
@@ -19,7 +19,6 @@ import type {
   LockOptions,
   OnceOptions,
   TryLockOptions,
-  WithLockOptions,
 } from "./options.js";
 import { type AcquireRequest, buildRequest, checkOptionNames, toLimit } from "./request.js";
 import { ScopedLease } from "./scoped-lease.js";
@@ -40,8 +39,8 @@ export type OnceResult<T> = { ran: true; value: T } | { ran: false; value?: unde
  * Acquires locks through the sidecar. Create one for each thread, and use it everywhere.
  *
  * Every operation can reject with an {@link UnavailableError}, with an `InvalidError`, or with the
- * reason of its `signal`. A caller that acquires a key twice waits for itself, unless both are
- * calls of {@link Client.withLock} and the inner one is `reentrant`.
+ * reason of its `signal`. A caller that acquires a key twice waits for itself, unless it passes
+ * the outer lease as `reentrant`.
  *
  * @example
  * ```ts
@@ -95,10 +94,10 @@ export class Client implements Disposable {
   async withLock<T>(
     key: string | readonly string[],
     work: Work<T>,
-    options: WithLockOptions = {},
+    options: LockOptions = {},
   ): Promise<T> {
-    const scope = await this.#acquireScope(buildRequest("withLock", this.#policy, key, options));
-    return scope.lease.run(enclose(scope, work));
+    const lease = await this.#acquire(buildRequest("withLock", this.#policy, key, options));
+    return lease.run(enclose(lease, work));
   }
 
   /**
@@ -140,8 +139,8 @@ export class Client implements Disposable {
   async once<T>(key: string, work: Work<T>, options: OnceOptions): Promise<OnceResult<T>> {
     try {
       const request = buildRequest("once", this.#policy, key, options);
-      const scope = await this.#acquireScope(request);
-      return { ran: true, value: await scope.lease.run(enclose(scope, work), request) };
+      const lease = await this.#acquire(request);
+      return { ran: true, value: await lease.run(enclose(lease, work), request) };
     } catch (error) {
       if (error instanceof AlreadyDoneError) {
         return { ran: false };
@@ -162,13 +161,13 @@ export class Client implements Disposable {
     const { signal, onError = (error) => process.emitWarning(error) } = options;
 
     while (true) {
-      let scope: Scope | undefined;
+      let lease: ScopedLease | undefined;
       try {
-        scope = await this.#acquireScope(request);
-        return await scope.lease.run(enclose(scope, work));
+        lease = await this.#acquire(request);
+        return await lease.run(enclose(lease, work));
       } catch (error) {
         // The work may fail because of another lock, which is an error like any other.
-        const isFromWork = scope && !scope.lease.loss;
+        const isFromWork = lease && !lease.loss;
         if (isFromWork || !(error instanceof LostError || error instanceof UnavailableError)) {
           throw error;
         }
@@ -202,26 +201,15 @@ export class Client implements Disposable {
     this.close();
   }
 
-  #acquire(request: AcquireRequest): Promise<StreamLease> {
-    const outer = findOuter(this.#sidecar, request);
+  async #acquire(request: AcquireRequest): Promise<ScopedLease> {
+    const outer = selectOuter(this.#sidecar, request);
     if (outer) {
-      warnIfWaitingFor(outer, request);
-    }
-    return request.isTry
-      ? tryAcquire(this.#transport, request)
-      : acquire(this.#transport, request, this.#retryForMs);
-  }
-
-  async #acquireScope(request: AcquireRequest): Promise<Scope> {
-    const sidecar = this.#sidecar;
-    const outer = request.reentrant && findOuter(sidecar, request);
-    if (outer) {
-      checkCovers(outer, request);
-      return { sidecar, request, lease: await outer.lease.nest(request), lock: outer.lock };
+      return outer.nest(request);
     }
 
-    const lease = new ScopedLease(await this.#acquire(request), request);
-    const lock = { keys: [...lease.tokens.keys()], isShared: request.shared ?? false };
-    return { sidecar, request, lease, lock };
+    const state = request.isTry
+      ? await tryAcquire(this.#transport, request)
+      : await acquire(this.#transport, request, this.#retryForMs);
+    return ScopedLease.root(this.#sidecar, state, request);
   }
 }

@@ -25,5 +25,4 @@ export type {
   OnceOptions,
   PermitOptions,
   TryLockOptions,
-  WithLockOptions,
 } from "./options.js";

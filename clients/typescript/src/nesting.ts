@@ -1,79 +1,54 @@
 /**
- * Finds the lease inside which an acquire runs.
+ * Nests an acquire inside the lease that it was passed, and warns one that waits for its caller.
  *
- * Only a function that the client calls has a context of its own. That of `await using` would have
- * to be entered in the caller, from where it leaks to concurrent calls, which could then share it.
+ * The asynchronous context serves only that warning. It cannot prove who the caller is, because a
+ * queue or a pool starts one caller's job in the context of another.
  */
 
 import { AsyncLocalStorage } from "node:async_hooks";
 import { InvalidError } from "./errors.js";
 import type { Work } from "./lease.js";
 import type { AcquireRequest } from "./request.js";
-import type { ScopedLease } from "./scoped-lease.js";
+import { ScopedLease } from "./scoped-lease.js";
 
-/** A lease whose work has started the current code. */
-export interface Scope {
-  /** The URL or the test double. */
-  readonly sidecar: unknown;
-  readonly request: AcquireRequest;
-  readonly lease: ScopedLease;
-  /** The keys and the mode of the outermost lease of the lock. */
-  readonly lock: { keys: readonly string[]; isShared: boolean };
-  hasWarned?: boolean;
+/** The leases whose work has started the current code. The innermost one is the last. */
+const enclosing = new AsyncLocalStorage<readonly ScopedLease[]>();
+const warned = new WeakSet<ScopedLease>();
+
+/** Returns work that is warned if it waits for its own lease. */
+export function enclose<T>(lease: ScopedLease, work: Work<T>): Work<T> {
+  const outer = enclosing.getStore()?.filter(({ isOpen }) => isOpen) ?? [];
+  return () => enclosing.run([...outer, lease], work, lease);
 }
 
-/** The innermost scope is the last. */
-const scopes = new AsyncLocalStorage<readonly Scope[]>();
-
-/** Returns work that runs inside the scope. */
-export function enclose<T>(scope: Scope, work: Work<T>): Work<T> {
-  const outer = scopes.getStore()?.filter(({ lease }) => lease.isOpen) ?? [];
-  return (lease) => scopes.run([...outer, scope], work, lease);
-}
-
-/** Returns the innermost open scope whose lock has a key of the request. */
-export function findOuter(sidecar: unknown, { policy, keys }: AcquireRequest): Scope | undefined {
-  return scopes
-    .getStore()
-    ?.findLast(
-      (scope) =>
-        scope.lease.isOpen &&
-        scope.sidecar === sidecar &&
-        scope.request.policy === policy &&
-        keys.some((key) => scope.lock.keys.includes(key)),
-    );
-}
-
-/** Refuses a request for more than the outer lease has, which would wait for that lease. */
-export function checkCovers(outer: Scope, { keys, shared }: AcquireRequest): void {
-  const missing = keys.find((key) => !outer.lock.keys.includes(key));
-  if (missing !== undefined) {
+/** Returns the lease that the request shares, or nothing if the acquire is an ordinary one. */
+export function selectOuter(sidecar: unknown, request: AcquireRequest): ScopedLease | undefined {
+  const reentrant = request.reentrant || undefined;
+  if (reentrant !== undefined && !(reentrant instanceof ScopedLease)) {
     throw new InvalidError(
-      `the outer lease has only some of the keys, and not ${missing}; ` +
-        "add it to the outer acquire, or acquire it on its own",
-      "nested_lock",
+      "reentrant must be the outer lease, as in { reentrant: lease }, " +
+        `but has the type ${typeof reentrant}`,
+      "invalid_field",
     );
   }
 
-  if (outer.request.shared && !shared) {
-    throw new InvalidError(
-      `cannot lock ${keys.join(", ")} exclusively inside a shared lease; ` +
-        "make the outer lease exclusive",
-      "nested_lock",
-    );
+  const outer = reentrant?.overlaps(sidecar, request) ? reentrant : undefined;
+  const own = enclosing.getStore()?.findLast((lease) => lease.overlaps(sidecar, request));
+  if (own?.blocks(request, outer)) {
+    warnIfWaitingFor(own, request);
   }
+  return outer;
 }
 
 /** This is no error, because a task that was started under a lock may rightly wait for it. */
-export function warnIfWaitingFor(outer: Scope, request: AcquireRequest): void {
+function warnIfWaitingFor(own: ScopedLease, request: AcquireRequest): void {
   const waits = request.waitMs && !request.skipIfHeld && (request.permits ?? 1) === 1;
-  const conflicts = !(outer.lock.isShared && request.shared);
 
-  if (waits && conflicts && !outer.lease.loss && !outer.hasWarned) {
-    outer.hasWarned = true;
+  if (waits && !own.loss && !warned.has(own)) {
+    warned.add(own);
     process.emitWarning(
       `this task is waiting for ${request.keys.join(", ")}, which it already holds; ` +
-        "call withLock with reentrant: true to share the outer lease",
+        "to share the innermost lease, pass it as in { reentrant: lease }",
       "PawlWarning",
     );
   }

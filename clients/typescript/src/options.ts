@@ -1,6 +1,7 @@
 /** The options of the client and of its operations. */
 
 import type { LostError, UnavailableError } from "./errors.js";
+import type { Lease } from "./lease.js";
 import type { MemorySidecar } from "./testing.js";
 
 /** The settings of a client. Each takes precedence over its environment variable. */
@@ -53,10 +54,19 @@ export interface PermitOptions extends LeaseOptions {
   permits?: number | undefined;
 }
 
-/** The options that `lock` and `tryLock` have in common. */
+/** The options that `lock`, `withLock` and `tryLock` have in common. */
 export interface ModeOptions extends PermitOptions {
   /** Lets other shared leases hold the key at the same time. */
   shared?: boolean | undefined;
+  /**
+   * The caller's lease, which this acquire shares if it has the key and is not released. Otherwise
+   * the acquire is an ordinary one. To nest deeper, pass the inner lease.
+   *
+   * The new lease has the token and the loss of the outer one, and the key is free when both have
+   * ended. Concurrent calls inside one lease still exclude each other, unless they are `shared`.
+   * An exclusive lease inside a shared one is an `InvalidError`, and so is `permits`.
+   */
+  reentrant?: Lease | undefined;
 }
 
 /** The options of `tryLock`. */
@@ -68,21 +78,10 @@ export interface TryLockOptions extends ModeOptions {
   timeoutMs?: number | undefined;
 }
 
-/** The options of `lock`. */
+/** The options of `lock` and `withLock`. */
 export interface LockOptions extends ModeOptions {
   /** How long to wait for a busy key. Default: `Infinity`. */
   waitMs?: number | undefined;
-}
-
-/** The options of `withLock`. */
-export interface WithLockOptions extends LockOptions {
-  /**
-   * Shares a lease of the key, if the caller runs in the work of its `withLock`, `once` or `lead`.
-   * The new lease then has the token and the loss of that one, and the key is free when both have
-   * ended. Concurrent calls inside one lease still exclude each other, unless they are `shared`.
-   * An exclusive lease inside a shared one is an `InvalidError`, and so is `permits`.
-   */
-  reentrant?: boolean | undefined;
 }
 
 /** The options of `once`, which needs `occurrence`, `keepMs` or both. */

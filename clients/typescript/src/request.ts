@@ -2,16 +2,17 @@
 
 import { inspect, types } from "node:util";
 import { InvalidError } from "./errors.js";
-import type { OnceOptions, TryLockOptions, WithLockOptions } from "./options.js";
+import type { LockOptions, OnceOptions, TryLockOptions } from "./options.js";
 
 /** The longest duration that the API can express. */
 export const MAX_DURATION_MS = 99_999 * 3_600_000;
 
 const LEASE_OPTIONS = ["policy", "owner", "ttlMs", "maxHoldMs", "minHoldMs", "marginMs", "signal"];
+const MODE_OPTIONS = [...LEASE_OPTIONS, "permits", "shared", "reentrant"];
 const OPTIONS = {
-  lock: [...LEASE_OPTIONS, "permits", "shared", "waitMs"],
-  withLock: [...LEASE_OPTIONS, "permits", "shared", "waitMs", "reentrant"],
-  tryLock: [...LEASE_OPTIONS, "permits", "shared", "timeoutMs"],
+  lock: [...MODE_OPTIONS, "waitMs"],
+  withLock: [...MODE_OPTIONS, "waitMs"],
+  tryLock: [...MODE_OPTIONS, "timeoutMs"],
   once: [...LEASE_OPTIONS, "occurrence", "keepMs", "waitMs", "skipIfHeld"],
   lead: [...LEASE_OPTIONS, "permits", "onError"],
   holder: ["policy"],
@@ -20,7 +21,7 @@ const OPTIONS = {
 export type Operation = keyof typeof OPTIONS;
 
 /** A validated acquire. Its `waitMs` is absent only with `skipIfHeld`. */
-export interface AcquireRequest extends WithLockOptions, TryLockOptions, OnceOptions {
+export interface AcquireRequest extends LockOptions, TryLockOptions, OnceOptions {
   policy: string;
   keys: readonly [string, ...string[]];
   isOnce: boolean;
@@ -33,7 +34,7 @@ export function buildRequest(
   operation: Operation,
   defaultPolicy: string,
   key: string | readonly string[],
-  options: WithLockOptions & TryLockOptions & OnceOptions,
+  options: LockOptions & TryLockOptions & OnceOptions,
 ): AcquireRequest {
   checkOptionNames(operation, options, OPTIONS[operation]);
   if (options.reentrant && options.permits !== undefined) {
@@ -81,8 +82,8 @@ export function checkOptionNames(what: string, options: object, known: readonly 
 
   const unknown = Object.keys(options).find((name) => !known.includes(name));
   if (unknown !== undefined) {
-    const remedy = unknown === "reentrant" ? "only withLock has it" : `use ${known.join(", ")}`;
-    throw new InvalidError(`${what} has no option ${unknown}; ${remedy}`, "invalid_field");
+    const message = `${what} has no option ${unknown}; use ${known.join(", ")}`;
+    throw new InvalidError(message, "invalid_field");
   }
 }
 

@@ -1,15 +1,23 @@
 /**
- * The lease of a function that the client runs, inside which other acquires can nest.
+ * The lease that an application gets, inside which other acquires can nest.
  *
  * The leases that share a lock form a tree. One leaves it when it is released and has no inner
  * ones. The keys are free when the root has left (invariant: The work stops before the lock moves).
  */
 
 import { refuseDeferredWork } from "./deferred-work.js";
-import { HeldError, LostError } from "./errors.js";
+import { HeldError, InvalidError, LostError } from "./errors.js";
 import type { Lease, StreamLease, Work } from "./lease.js";
 import type { AcquireRequest } from "./request.js";
 import { MAX_TIMER_MS } from "./time.js";
+
+/** What all leases of one tree have in common. */
+interface Lock {
+  /** The URL or the test double. */
+  readonly sidecar: unknown;
+  readonly policy: string;
+  readonly state: StreamLease;
+}
 
 /** Reports the state of a stream's lease until it is released, and then how it has ended. */
 export class ScopedLease implements Lease {
@@ -17,20 +25,30 @@ export class ScopedLease implements Lease {
   readonly tokens: ReadonlyMap<string, number>;
   readonly permit: number | undefined;
 
+  readonly #lock: Lock;
   readonly #state: StreamLease;
   readonly #isShared: boolean;
   readonly #outer: ScopedLease | undefined;
-  /** In the order of their arrival, including those that wait for their turn. */
   readonly #inner = new Set<ScopedLease>();
+  /** The inner leases that have no turn yet, in the order of their arrival. */
+  readonly #waiting = new Set<ScopedLease>();
+  /** Whether the inner leases that have their turn are shared ones. */
+  #hasReaders = false;
   #isOpen = true;
-  #hasTurn = false;
   #wake = () => {};
   #controller: AbortController | undefined;
   /** Is set when the work has ended. */
   #end: { loss: LostError | undefined; marksRun: boolean } | undefined;
   #release: Promise<void> | undefined;
 
-  constructor(state: StreamLease, request: AcquireRequest, outer?: ScopedLease) {
+  /** Returns the outermost lease of a lock. */
+  static root(sidecar: unknown, state: StreamLease, request: AcquireRequest): ScopedLease {
+    return new ScopedLease({ sidecar, policy: request.policy, state }, request);
+  }
+
+  private constructor(lock: Lock, request: AcquireRequest, outer?: ScopedLease) {
+    const { state } = lock;
+    this.#lock = lock;
     this.#state = state;
     this.#isShared = request.shared ?? false;
     this.#outer = outer;
@@ -81,22 +99,44 @@ export class ScopedLease implements Lease {
     return this.#isOpen;
   }
 
+  /** Returns whether this lease is open, and its lock has a key of the request. */
+  overlaps(sidecar: unknown, { policy, keys }: AcquireRequest): boolean {
+    return (
+      this.#isOpen &&
+      this.#lock.sidecar === sidecar &&
+      this.#lock.policy === policy &&
+      keys.some((key) => this.#state.tokens.has(key))
+    );
+  }
+
+  /** Returns whether a request waits for this lease, inside `outer` or at the sidecar. */
+  blocks({ shared }: AcquireRequest, outer: ScopedLease | undefined): boolean {
+    for (let lease: ScopedLease | undefined = this; lease; lease = lease.#outer) {
+      if (lease.#outer === outer) {
+        return !(lease.#isShared && shared);
+      }
+    }
+    return false;
+  }
+
   /** Returns a lease inside this open one, once no earlier inner lease conflicts with it. */
   async nest(request: AcquireRequest): Promise<ScopedLease> {
-    const inner = new ScopedLease(this.#state, request, this);
+    this.#checkCovers(request);
+    const inner = new ScopedLease(this.#lock, request, this);
     this.#inner.add(inner);
+    this.#waiting.add(inner);
     this.#admit();
 
     try {
-      if (await inner.#waitUntil(() => inner.#hasTurn, request.waitMs ?? 0, request.signal)) {
+      const hasTurn = () => !this.#waiting.has(inner);
+      if (await inner.#waitUntil(hasTurn, request.waitMs ?? 0, request.signal)) {
         return inner;
       }
 
       // A reader that finds readers at the front is only behind a writer that waits for them.
-      const [first = inner] = this.#inner;
       const keys = request.keys.join(", ");
       const message = `the key ${keys} is busy with another call inside the same outer lease`;
-      throw new HeldError(message, inner.#isShared && first.#isShared ? "reserved" : "held");
+      throw new HeldError(message, inner.#isShared && this.#hasReaders ? "reserved" : "held");
     } catch (error) {
       await inner.release().catch(() => {});
       throw error;
@@ -130,6 +170,26 @@ export class ScopedLease implements Lease {
     return value;
   }
 
+  /** Refuses a request for more than this lease has, which would wait for it. */
+  #checkCovers({ keys, shared }: AcquireRequest): void {
+    const missing = keys.find((key) => !this.#state.tokens.has(key));
+    if (missing !== undefined) {
+      throw new InvalidError(
+        `the outer lease has only some of the keys, and not ${missing}; ` +
+          "add it to the outer acquire, or acquire it on its own",
+        "nested_lock",
+      );
+    }
+
+    if (this.#isShared && !shared) {
+      throw new InvalidError(
+        `cannot lock ${keys.join(", ")} exclusively inside a shared lease; ` +
+          "make the outer lease exclusive",
+        "nested_lock",
+      );
+    }
+  }
+
   /** Returns whether the condition became true in time. Rejects if the lease or the signal ends. */
   async #waitUntil(condition: () => boolean, ms: number, signal?: AbortSignal): Promise<boolean> {
     const giveUpAt = performance.now() + ms;
@@ -155,18 +215,18 @@ export class ScopedLease implements Lease {
 
   /** Gives the turn to the first inner lease, or to all shared ones at the front. */
   #admit(): void {
-    const [first] = this.#inner;
-    if (!first) {
+    if (this.#inner.size === 0) {
       this.#wake();
-      return;
     }
 
-    for (const inner of this.#inner) {
-      if (inner !== first && !(inner.#isShared && first.#isShared)) {
+    for (const next of this.#waiting) {
+      const isBusy = this.#inner.size > this.#waiting.size;
+      if (isBusy && !(this.#hasReaders && next.#isShared)) {
         return;
       }
-      inner.#hasTurn = true;
-      inner.#wake();
+      this.#hasReaders = next.#isShared;
+      this.#waiting.delete(next);
+      next.#wake();
     }
   }
 
@@ -220,6 +280,7 @@ export class ScopedLease implements Lease {
       }
 
       outer.#inner.delete(lease);
+      outer.#waiting.delete(lease);
       outer.#admit();
       lease = outer;
     }
