@@ -78,7 +78,7 @@ class Probe:
     async def run(self, call):
         command, client = call.command, self.client
         target = self.calls.get(command.get("call"))
-        options = protocol.options(command)
+        options = protocol.options(command) | protocol.outer_lease(command, self.calls)
 
         match command["op"]:
             case "client":

@@ -65,6 +65,7 @@ class Probe:
         command, client = call.command, self.client
         target = self.calls.get(command.get("call"))
         options = {**protocol.options(command), "cancel": call.cancel}
+        options |= protocol.outer_lease(command, self.calls)
 
         match command["op"]:
             case "client":

@@ -48,6 +48,12 @@ def options(command):
     }
 
 
+def outer_lease(command: dict[str, Any], calls: dict[int, Any]) -> dict[str, Any]:
+    """Returns the option that passes the outer lease, whose caller does not await this command."""
+    outer = calls.get(command.get("inside", 0))
+    return {"reentrant": outer.lease} if outer and options(command).get("reentrant") else {}
+
+
 def key(command):
     return command["keys"] if "keys" in command else command["key"]
 

@@ -8,16 +8,18 @@ repeated, and whoever changes the tree publishes that before looking at the othe
 """
 
 import math
-from collections import deque
 from collections.abc import Callable, Hashable
+from typing import Any
 
+from ._caller import Caller
 from ._clock import now, time_until
 from ._errors import Held, Lost
 from ._io import Io
 from ._lease import CANCELLED, RELEASED, LeaseState
 from ._request import AcquireRequest
-from ._sync import call_each
+from ._sync import Listeners, call_each
 from ._transport import Ended
+from ._turns import Turn, TurnQueue
 
 
 class Share[Driver]:
@@ -37,17 +39,18 @@ class Share[Driver]:
         self.request = request
         self.keys = request.keys if outer else state.keys
         self.permit = None if outer else state.permit
+        self.caller = Caller()
+        """Who has entered the block of the share, or until then who has acquired it."""
         self.is_open = True
         """Whether an acquire may still nest inside this share."""
         self.is_released = False
         self.has_warned = False
 
         self._outer = outer
-        # In the order of their arrival, including those that wait for their turn.
-        self._inner: dict[Share[Driver], None] = {}
-        self._has_turn = False
+        self._turn = Turn(request.shared)
+        self._inner = TurnQueue()
         self._wake: Callable[[], None] | None = None
-        self._listeners: deque[Callable[[], None]] = deque()
+        self._listeners: Listeners = {}
         # A cancellation of only this share, or the loss at the time of its release.
         self._loss: Ended | None = None
         self._is_last = False
@@ -58,6 +61,15 @@ class Share[Driver]:
         """Returns an inner share, which has yet to `take_turn`."""
         return Share(self.sidecar, self.state, self.driver, request, self)
 
+    def blocks(self, request: AcquireRequest, outer: Share[Any] | None) -> bool:
+        """Returns whether a request waits for this share, inside `outer` or at the sidecar."""
+        share: Share[Driver] | None = self
+        while share and share is not outer:
+            if share._outer is outer:
+                return not (share.request.shared and request.shared)
+            share = share._outer
+        return False
+
     async def take_turn(self, io: Io) -> bool:
         """Waits for earlier inner shares. Returns false if the outer one has ended meanwhile.
 
@@ -67,14 +79,13 @@ class Share[Driver]:
         if outer is None:
             return True
 
-        outer._inner[self] = None
+        outer._inner.add(self._turn)
         if not outer.is_open:
             return False
-        outer._admit()
 
-        if not await self._wait_until(io, lambda: self._has_turn, self.request.wait or 0):
+        if not await self._wait_until(io, lambda: self._turn.is_granted, self.request.wait or 0):
             # A reader that finds readers at the front is only behind a writer that waits for them.
-            is_behind_writer = self.request.shared and [*outer._inner, self][0].request.shared
+            is_behind_writer = self.request.shared and outer._inner.has_reader_first()
             keys = ", ".join(self.keys)
             raise Held(
                 f"the key {keys} is busy with another call inside the same outer lease",
@@ -125,14 +136,14 @@ class Share[Driver]:
 
     def subscribe(self, listener: Callable[[], None]) -> None:
         """Calls `listener` when the share ends. It must not block, and may be called twice."""
-        self._listeners.append(listener)
+        self._listeners[listener] = None
         self.state.subscribe(listener)
         if self.is_released or self._loss:
             self._notify()
 
     def subscribe_to_lapse(self, listener: Callable[[], None]) -> None:
         """Like `subscribe`, but ignores a cancellation that has already happened."""
-        self._listeners.append(listener)
+        self._listeners[listener] = None
         self.state.subscribe_to_lapse(listener)
 
     def report_loss(self, work_error: BaseException | None) -> None:
@@ -165,28 +176,16 @@ class Share[Driver]:
                 share._has_last = True
                 return
 
-            outer._inner.pop(share, None)
-            outer._admit()
+            outer._inner.remove(share._turn)
+            if not outer._inner and (wake := outer._wake):
+                wake()
             share = outer
-
-    def _admit(self) -> None:
-        """Gives the turn to the first inner share, or to all shared ones at the front."""
-        queue = list(self._inner)
-        if not queue and self._wake:
-            self._wake()
-
-        for inner in queue:
-            if inner is not queue[0] and not (inner.request.shared and queue[0].request.shared):
-                return
-            inner._has_turn = True
-            if inner._wake:
-                inner._wake()
 
     async def _wait_until(self, io: Io, condition: Callable[[], bool], timeout: float) -> bool:
         """Returns whether `condition` became true in time. Raises `Lost` if the share ends."""
 
         def subscribe(wake: Callable[[], None]) -> None:
-            self._wake = wake
+            self._wake = self._turn.on_grant = wake
             self.subscribe(wake)
             if condition():
                 wake()
@@ -197,7 +196,7 @@ class Share[Driver]:
             if lost := self.end():
                 raise lost
             if is_true or now() >= give_up_at:
-                self._wake = None
+                self._wake = self._turn.on_grant = None
                 return is_true
             await io.wait_for_call(subscribe, time_until(give_up_at))
 
