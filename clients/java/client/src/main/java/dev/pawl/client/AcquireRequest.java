@@ -26,7 +26,8 @@ record AcquireRequest(String policy, List<String> keys, LockOptions options, Kin
         throw InvalidException.key("the key " + key + " is not valid Unicode");
       }
     }
-    if (options.isSet(Option.REENTRANT) && options.get(Option.PERMITS).isPresent()) {
+    boolean isReentrant = !options.get(Option.REENTRANT).orElse(false).equals(false);
+    if (isReentrant && options.get(Option.PERMITS).isPresent()) {
       throw InvalidException.field("reentrant excludes permits; remove one of them");
     }
   }
@@ -45,6 +46,17 @@ record AcquireRequest(String policy, List<String> keys, LockOptions options, Kin
 
   boolean isShared() {
     return options.isSet(Option.SHARED);
+  }
+
+  /** Returns whether the acquire may share a lease that it finds on its thread. */
+  boolean sharesOwnLease() {
+    return options.get(Option.REENTRANT).orElse(false).equals(true);
+  }
+
+  Optional<Share> passedShare() {
+    return options.get(Option.REENTRANT).orElse(false) instanceof Lease outer
+        ? Optional.of(outer.share())
+        : Optional.empty();
   }
 
   /** Returns the wait, or nothing if the sidecar chooses it. {@link Durations#MAX} is unlimited. */

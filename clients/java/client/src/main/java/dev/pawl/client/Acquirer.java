@@ -34,9 +34,8 @@ final class Acquirer {
     Optional<Share> share = OwnLeases.nest(sidecar, request);
     if (share.isEmpty()) {
       share = acquireWithPreferredTtl(request).map(lease -> new Share(sidecar, request, lease));
-    } else if (!share.get().isHeld()) {
-      // This reports the loss.
-      share.get().close(LeaseState::release);
+    } else {
+      share.get().awaitTurn();
     }
 
     share.ifPresent(OwnLeases::add);

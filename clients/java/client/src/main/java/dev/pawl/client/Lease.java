@@ -60,6 +60,16 @@ public sealed class Lease implements AutoCloseable permits JobRun {
   }
 
   /**
+   * Returns whether the current thread has acquired the lease, whether or not that is still held.
+   * It is for an adapter whose locks belong to a thread.
+   *
+   * @return false also in another {@link java.util.concurrent.ForkJoinTask} on that thread
+   */
+  public boolean belongsToCurrentTask() {
+    return share.belongsToCurrentTask();
+  }
+
+  /**
    * Checks that the lease is held. This reads the clock and the events that have arrived, and
    * neither waits nor sends a request.
    *

@@ -141,6 +141,10 @@ public final class LockOptions {
    * Lets {@code lock} or {@code tryLock} share a lease of the key that the current thread has
    * acquired, and that is not closed. Without such a lease, it has no effect.
    *
+   * <p>A thread that joins or completes a future may run unrelated tasks meanwhile. So it is an
+   * {@link InvalidException} if another {@link java.util.concurrent.ForkJoinTask} on this thread
+   * has the lease. Such a task needs {@link #withReentrant(Lease)}.
+   *
    * <p>The new lease has the token and the loss of the outer one, whose times apply. The key is
    * free when both are closed. An exclusive lease inside a shared one is an {@link
    * InvalidException}, and so is this option together with {@code permits}.
@@ -150,6 +154,20 @@ public final class LockOptions {
    */
   public LockOptions withReentrant(boolean reentrant) {
     return with(Option.REENTRANT, reentrant);
+  }
+
+  /**
+   * Does the same as {@link #withReentrant(boolean)} for a given lease, on any thread. If that
+   * lease is closed or does not have the key, the acquire is an ordinary one.
+   *
+   * <p>The inner leases of one lease exclude each other, unless they are shared. To nest deeper,
+   * pass the inner lease.
+   *
+   * @param outer the lease to share
+   * @return the new options
+   */
+  public LockOptions withReentrant(Lease outer) {
+    return with(Option.REENTRANT, outer);
   }
 
   /**

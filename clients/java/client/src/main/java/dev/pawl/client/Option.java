@@ -15,7 +15,10 @@ final class Option<T> {
   static final Option<Duration> WAIT = new Option<>("wait", Duration.class);
   static final Option<Duration> TIMEOUT = new Option<>("timeout", Duration.class);
   static final Option<Boolean> SHARED = new Option<>("shared", Boolean.class);
-  static final Option<Boolean> REENTRANT = new Option<>("reentrant", Boolean.class);
+
+  /** A {@link Boolean}, or the outer {@link Lease}. */
+  static final Option<Object> REENTRANT = new Option<>("reentrant", Object.class);
+
   static final Option<Integer> PERMITS = new Option<>("permits", Integer.class);
   static final Option<String> OCCURRENCE = new Option<>("occurrence", String.class);
   static final Option<Duration> KEEP = new Option<>("keep", Duration.class);

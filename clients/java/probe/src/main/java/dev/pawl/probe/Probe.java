@@ -6,6 +6,7 @@ import com.google.gson.JsonElement;
 import com.google.gson.JsonObject;
 import com.google.gson.JsonParser;
 import dev.pawl.client.Lease;
+import dev.pawl.client.LockOptions;
 import dev.pawl.client.MemorySidecar;
 import dev.pawl.client.PawlClient;
 import dev.pawl.client.Work;
@@ -14,6 +15,7 @@ import java.io.IOException;
 import java.io.InputStreamReader;
 import java.io.PrintStream;
 import java.nio.channels.SocketChannel;
+import java.util.List;
 import java.util.Map;
 import java.util.concurrent.BlockingQueue;
 import java.util.concurrent.CompletableFuture;
@@ -55,14 +57,17 @@ public final class Probe {
 
   private final Map<Long, Call> calls = new ConcurrentHashMap<>();
   private final PrintStream output = new PrintStream(System.out, true, UTF_8);
+  private final boolean passesLeases;
   private volatile PawlClient client;
 
-  private Probe() {}
+  private Probe(boolean passesLeases) {
+    this.passesLeases = passesLeases;
+  }
 
   /**
    * Serves commands until the end of the input.
    *
-   * @param arguments ignored
+   * @param arguments {@code --pass-leases} to pass the outer lease, and nest on other threads
    * @throws IOException if the input cannot be read
    */
   public static void main(String[] arguments) throws IOException {
@@ -70,7 +75,7 @@ public final class Probe {
     // The JDK keeps a socket of its own after its first channel, which is not the client's.
     SocketChannel.open().close();
 
-    var probe = new Probe();
+    var probe = new Probe(List.of(arguments).contains("--pass-leases"));
     var input = new BufferedReader(new InputStreamReader(System.in, UTF_8));
 
     for (String line = input.readLine(); line != null; line = input.readLine()) {
@@ -79,7 +84,7 @@ public final class Probe {
   }
 
   private void start(JsonObject command) {
-    Call outer = command.has("inside") ? calls.get(command.get("inside").getAsLong()) : null;
+    Call outer = passesLeases ? null : outerOf(command);
     var call = new Call(command, outer == null ? new LinkedBlockingQueue<>() : outer.inner);
     calls.put(command.get("id").getAsLong(), call);
 
@@ -97,6 +102,19 @@ public final class Probe {
     call.thread = new Thread(task, THREAD_NAME);
     call.thread.setDaemon(true);
     call.thread.start();
+  }
+
+  private Call outerOf(JsonObject command) {
+    return command.has("inside") ? calls.get(command.get("inside").getAsLong()) : null;
+  }
+
+  /** Returns the options of {@code lock} and {@code tryLock}. */
+  private LockOptions lockOptions(JsonObject command) {
+    LockOptions options = Protocol.options(command);
+    if (!passesLeases || !Protocol.isReentrant(command) || !command.has("inside")) {
+      return options;
+    }
+    return options.withReentrant(outerOf(command).lease);
   }
 
   /** Runs the commands inside a call. It keeps an interrupt, but does not end for it. */
@@ -134,11 +152,11 @@ public final class Probe {
       case "client" -> client = Protocol.client(command);
       case "close" -> client.close();
       case "lock" ->
-          result = watch(call, client.lock(Protocol.keys(command), Protocol.options(command)));
+          result = watch(call, client.lock(Protocol.keys(command), lockOptions(command)));
       case "tryLock" ->
           result =
               client
-                  .tryLock(Protocol.keys(command), Protocol.options(command))
+                  .tryLock(Protocol.keys(command), lockOptions(command))
                   .map(lease -> watch(call, lease))
                   .orElse(result);
       case "once" ->

@@ -81,6 +81,10 @@ final class Protocol {
     return options;
   }
 
+  static boolean isReentrant(JsonObject command) {
+    return field(optionsOf(command), "reentrant").map(JsonElement::getAsBoolean).orElse(false);
+  }
+
   static JsonObject grant(Lease lease) {
     var tokens = new JsonObject();
     lease.tokens().forEach(tokens::addProperty);

@@ -32,6 +32,9 @@ import org.springframework.integration.support.locks.LockRegistry;
  * again that it has lost. The last unlock of a lost lock throws a {@link
  * ConcurrentModificationException}.
  *
+ * <p>A thread that joins or completes a future may run unrelated tasks meanwhile. Such a {@link
+ * java.util.concurrent.ForkJoinTask} does not have the thread's locks, and fails to acquire them.
+ *
  * <p>{@link Lock#tryLock()} sends one request, so it fails at once during an outage or a recovery
  * pause. All waits are retried for the client's {@link PawlClient.Builder#retryFor retryFor}.
  *
@@ -46,7 +49,12 @@ public final class PawlLockRegistry implements LockRegistry<Lock> {
   private record Owner(Thread thread, String key) {}
 
   /** A lease, and how many unlocks it takes to release it. */
-  private record Entry(Lease lease, int depth) {}
+  private record Entry(Lease lease, int depth) {
+    /** Returns false in another task that runs on the same thread. */
+    boolean isOwn() {
+      return lease.belongsToCurrentTask();
+    }
+  }
 
   private final PawlClient client;
   private final String registryKey;
@@ -98,7 +106,7 @@ public final class PawlLockRegistry implements LockRegistry<Lock> {
    */
   public Optional<Lease> lease(Object lockKey) {
     var owner = new Owner(Thread.currentThread(), keyOf(lockKey));
-    return Optional.ofNullable(entries.get(owner)).map(Entry::lease);
+    return Optional.ofNullable(entries.get(owner)).filter(Entry::isOwn).map(Entry::lease);
   }
 
   private String keyOf(Object lockKey) {
@@ -136,15 +144,16 @@ public final class PawlLockRegistry implements LockRegistry<Lock> {
     @Override
     public void unlock() {
       var owner = new Owner(Thread.currentThread(), key);
-      Entry entry = entries.remove(owner);
-      if (entry == null) {
-        throw new IllegalMonitorStateException("this thread does not hold " + key);
+      Entry entry = entries.get(owner);
+      if (entry == null || !entry.isOwn()) {
+        throw new IllegalMonitorStateException("this thread or task does not hold " + key);
       }
       if (entry.depth > 1) {
         entries.put(owner, new Entry(entry.lease, entry.depth - 1));
         return;
       }
 
+      entries.remove(owner);
       try {
         entry.lease.close();
       } catch (LostException lost) {
@@ -169,6 +178,15 @@ public final class PawlLockRegistry implements LockRegistry<Lock> {
           Optional<Lease> lease = acquireLease(wait);
           lease.ifPresent(granted -> entries.put(owner, new Entry(granted, 1)));
           return lease.isPresent();
+        }
+
+        if (!entry.isOwn()) {
+          throw new CannotAcquireLockException(
+              "cannot lock "
+                  + key
+                  + ": another ForkJoinTask on this thread holds it, and has run this one in a"
+                  + " join() or as a callback; run the two on an executor that is not a"
+                  + " ForkJoinPool");
         }
 
         // Spring's leader election enters its lock again to find out whether it still leads.

@@ -11,6 +11,7 @@ import dev.pawl.client.PawlClient;
 import java.time.Duration;
 import java.util.ConcurrentModificationException;
 import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ForkJoinTask;
 import java.util.concurrent.locks.Lock;
 import org.junit.jupiter.api.Tag;
 import org.junit.jupiter.api.Test;
@@ -44,6 +45,32 @@ class PawlLockRegistryTest {
     lock.unlock();
     assertThat(registry.lease("k")).isEmpty();
     pawl.lock("orders/k", Duration.ZERO).close();
+  }
+
+  @Test
+  void aTaskThatRunsOnTheHoldersThreadDoesNotHaveItsLock() {
+    Runnable stranger =
+        () -> {
+          assertThatThrownBy(lock::lock)
+              .isInstanceOf(CannotAcquireLockException.class)
+              .hasMessageContaining("ForkJoinTask");
+          assertThatThrownBy(lock::tryLock).isInstanceOf(CannotAcquireLockException.class);
+          assertThatThrownBy(lock::unlock).isInstanceOf(IllegalMonitorStateException.class);
+          assertThat(registry.lease("k")).isEmpty();
+        };
+    Runnable holder =
+        () -> {
+          lock.lock();
+          ForkJoinTask.adapt(stranger).invoke();
+
+          lock.lock();
+          lock.unlock();
+          registry.lease("k").orElseThrow().check();
+          lock.unlock();
+        };
+
+    ForkJoinTask.adapt(holder).invoke();
+    assertThat(registry.lease("k")).isEmpty();
   }
 
   @Test
