@@ -4,9 +4,9 @@
 //! and the keys are free when the root has left (invariant: The work stops before the lock moves).
 
 use std::collections::VecDeque;
+use std::fmt;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
-use std::{fmt, iter};
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -98,25 +98,22 @@ impl OuterLease {
         Ok(Some(lease))
     }
 
-    /// Queues a node inside the innermost one that is still open.
+    /// Queues a node inside this lease, unless that admits no more.
     fn join(&self, shared: &Shared, request: &AcquireRequest) -> Result<Option<Arc<Node>>, Error> {
-        for outer in iter::successors(Some(&self.node), |node| node.outer.as_ref()) {
-            let mut state = outer.state.lock();
-            if state.stage != Stage::Open {
-                continue;
-            }
-
-            check_covers(shared, outer, request)?;
-            let node = Arc::new(Node {
-                outer: Some(Arc::clone(outer)),
-                is_shared: request.is_shared,
-                ..Node::default()
-            });
-            state.inner.push_back(Arc::clone(&node));
-            state.admit();
-            return Ok(Some(node));
+        let mut state = self.node.state.lock();
+        if state.stage != Stage::Open {
+            return Ok(None);
         }
-        Ok(None)
+
+        check_covers(shared, &self.node, request)?;
+        let node = Arc::new(Node {
+            outer: Some(Arc::clone(&self.node)),
+            is_shared: request.is_shared,
+            ..Node::default()
+        });
+        state.inner.push_back(Arc::clone(&node));
+        state.admit();
+        Ok(Some(node))
     }
 }
 
