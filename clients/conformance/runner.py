@@ -39,7 +39,12 @@ def select(probes, patterns, is_short_pass):
         raise SystemExit(f"SHORT_PASS names scenarios that do not exist: {sorted(unknown)}")
 
     chosen = [each for each in SCENARIOS if not is_short_pass or each.name in SHORT_PASS]
-    runs = [(f"{probe.name}:{each.name}", probe, each) for probe in probes for each in chosen]
+    runs = [
+        (f"{probe.name}:{each.name}", probe, each)
+        for probe in probes
+        for each in chosen
+        if each.name.startswith(probe.only)
+    ]
     return [run for run in runs if not patterns or any(part in run[0] for part in patterns)]
 
 

@@ -162,13 +162,17 @@ def an_ended_lease_is_not_shared_while_an_inner_one_keeps_its_key(scene: Scene) 
 
 
 @scenario(double=True)
-def a_task_of_an_ended_inner_lease_is_still_inside_the_outer_one(scene: Scene) -> None:
+def an_ended_inner_lease_lends_nothing(scene: Scene) -> None:
     outer = enclose(scene.probe())
     ended = nest(outer)
     ended.result()
     ended.release()
 
-    require_equal(nest(ended, waitMs=0).token, outer.token, "the token")
+    # A context or a thread still has the outer lease, but nobody has passed it.
+    if "findsOuterLease" in scene.features:
+        require_equal(nest(ended, waitMs=0).token, outer.token, "the token")
+    else:
+        nest(ended, waitMs=0).error("Held")
 
 
 @scenario(double=True, needs="findsOuterLease")
@@ -214,6 +218,16 @@ def an_inner_lease_cannot_have_more_than_the_outer_one(scene: Scene) -> None:
 
 
 @scenario(double=True)
+def a_permit_lends_only_its_own_key(scene: Scene) -> None:
+    probe = scene.probe()
+    leases = [enclose(probe, permits=2) for _ in range(2)]
+    _, second = sorted(leases, key=lambda lease: lease.result()["permit"])
+
+    nest(second, waitMs=0).error("Held")
+    require_equal(nest(second, "k~1", waitMs=0).token, second.token, "the token")
+
+
+@scenario(double=True)
 def a_reader_passes_a_writer_that_waits_for_its_outer_lease(scene: Scene) -> None:
     probe = scene.probe()
     outer = enclose(probe, shared=True)
@@ -238,8 +252,7 @@ def inner_leases_of_one_lease_take_turns(scene: Scene) -> None:
     nest(outer, waitMs=300).error("Held")
     require_between(watch.elapsed(), 0.29, 3, "the time of a wait of 0.3 s")
     nest(outer, shared=True, waitMs=0).error("Held")
-    if "nestedTry" in scene.features:
-        require_equal(nest(outer, op="tryLock").result(), {}, "the result of a try")
+    require_equal(nest(outer, op="tryLock").result(), {}, "the result of a try")
 
     cancelled = nest(outer)
     require_waiting(cancelled)
@@ -281,7 +294,7 @@ def a_loss_ends_the_wait_for_a_turn(scene: Scene) -> None:
     require_equal(waiter.error("Lost")["reason"], "not_owner", "the reason")
 
 
-@scenario(double=True, needs="nestedTry")
+@scenario(double=True)
 def a_try_shares_the_outer_lease(scene: Scene) -> None:
     outer = enclose(scene.probe())
     require_equal(nest(outer, op="tryLock").token, outer.token, "the token")
@@ -331,7 +344,7 @@ def an_inner_lease_outlives_work_that_fails(scene: Scene, op: str) -> None:
     probe.work("once", "k", waitMs=0)
 
 
-@scenario(double=True, needs="findsOuterLease")
+@scenario(double=True, needs="warns")
 def without_the_option_a_caller_is_warned_once_and_waits(scene: Scene) -> None:
     probe = scene.probe()
     for options in [{"shared": True}, {"permits": 2}]:

@@ -183,10 +183,7 @@ def a_queued_inner_writer_is_not_a_holder_either(scene: Scene) -> None:
     nest(outer, shared=True).result()
     require_waiting(nest(outer))
 
-    calls = [nest(outer, shared=True, waitMs=0)]
-    if "nestedTry" in scene.features:
-        calls.append(nest(outer, op="tryLock", shared=True))
-    for call in calls:
+    for call in [nest(outer, shared=True, waitMs=0), nest(outer, op="tryLock", shared=True)]:
         require_equal(call.error("Held")["reason"], "reserved", "the reason")
 
 
