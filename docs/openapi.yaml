@@ -38,7 +38,8 @@ paths:
 
         With `Accept: text/event-stream` the lease lives as long as the connection: events `queued`, `granted`,
         `renewed`, `uncertain`, `lost`, `failing` (a problem) while a waiter's backend calls fail, and `failed` (a problem)
-        when the wait is over after an earlier event.
+        when the wait is over after an earlier event. If the header `Pawl-Client-Port` differs from the port that the
+        sidecar sees, the connection is forwarded, and the key outlasts it until the last `validUntil`.
       parameters:
         - $ref: "#/components/parameters/idempotencyKey"
       requestBody:

@@ -8,9 +8,8 @@ use std::{
     fmt::Display,
     fs,
     io::{self, Write},
-    net::{SocketAddr, TcpStream, ToSocketAddrs},
     os::{fd::OwnedFd, unix::net::UnixStream},
-    path::{Path, PathBuf},
+    path::PathBuf,
     process::Command,
     thread,
     time::Duration,
@@ -21,20 +20,20 @@ use pawl_lock::{
     permit::{PermitCount, SemaphoreKeys},
 };
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use rustix::{
-    io::{Errno, FdFlags, fcntl_setfd},
-    net::{self, AddressFamily, SocketAddrUnix, SocketType},
-};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
-use self::selection::{OuterSidecar, SelectedSidecar};
 pub(crate) use self::{
-    handover::SidecarHandover, private::PrivateSidecar, response::PendingResponse,
-    selection::BACKEND_VARIABLE,
+    address::connect_unix, handover::SidecarHandover, private::PrivateSidecar,
+    response::PendingResponse, selection::BACKEND_VARIABLE,
+};
+use self::{
+    address::{Connection, SidecarAddress},
+    selection::{OuterSidecar, SelectedSidecar},
 };
 use crate::{clock, duration, error::CliError, print_stderr, show::describe_success};
 
+mod address;
 mod handover;
 mod private;
 mod response;
@@ -44,8 +43,6 @@ const JSON: &str = "application/json";
 const NO_BODY: &str = "";
 /// How long the sidecar may take to respond before it is considered hung.
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
-/// The system calls take a timeout of zero for an error, or for no timeout.
-const MIN_CONNECT_TIMEOUT: Duration = Duration::from_millis(1);
 
 /// The request fields that an option sets, each with that option.
 const FIELD_OPTIONS: [(&str, &str); 5] = [
@@ -145,61 +142,6 @@ pub(crate) struct SidecarClient<'a> {
     _pinned_socket: Option<OwnedFd>,
     /// Whether the subcommand accepts `--backend`, so that an error may suggest it.
     accepts_backend: bool,
-}
-
-#[derive(Debug)]
-enum SidecarAddress {
-    Tcp {
-        host: String,
-        resolved: Vec<SocketAddr>,
-    },
-    Unix(PathBuf),
-}
-
-impl SidecarAddress {
-    fn parse(url: &str) -> io::Result<Self> {
-        if let Some(path) = url.strip_prefix("unix:") {
-            return Ok(Self::Unix(path.into()));
-        }
-
-        let host = url
-            .strip_prefix("http://")
-            .ok_or_else(|| io::Error::other("unknown scheme"))?
-            .trim_end_matches('/')
-            .to_owned();
-        let resolved = host.to_socket_addrs()?.collect();
-        Ok(Self::Tcp { host, resolved })
-    }
-
-    /// Opens a connection. Returns it together with the value for the `Host` header.
-    fn connect(&self, timeout: Duration) -> io::Result<(Socket, &str)> {
-        let (host, resolved) = match self {
-            Self::Unix(path) => return Ok((connect_unix(path, timeout)?, "localhost")),
-            Self::Tcp { host, resolved } => (host, resolved),
-        };
-
-        // Try each resolved address until one accepts the connection.
-        let timeout_at = clock::now().saturating_add(timeout);
-        let mut result = Err(io::ErrorKind::AddrNotAvailable.into());
-        for address in resolved {
-            let timeout = clock::time_until(timeout_at).max(MIN_CONNECT_TIMEOUT);
-            result = result.or_else(|_| TcpStream::connect_timeout(address, timeout));
-        }
-        Ok((OwnedFd::from(result?).into(), host))
-    }
-}
-
-/// Connects to a Unix socket. `UnixStream::connect` would block for as long as the backlog is full.
-pub(crate) fn connect_unix(path: &Path, timeout: Duration) -> io::Result<Socket> {
-    let socket = Socket::from(net::socket(AddressFamily::UNIX, SocketType::STREAM, None)?);
-    fcntl_setfd(&socket, FdFlags::CLOEXEC)?;
-    socket.set_write_timeout(Some(timeout.max(MIN_CONNECT_TIMEOUT)))?;
-
-    match net::connect(&socket, &SocketAddrUnix::new(path)?) {
-        Ok(()) => Ok(socket),
-        Err(Errno::AGAIN) => Err(io::ErrorKind::TimedOut.into()),
-        Err(error) => Err(error.into()),
-    }
 }
 
 impl<'a> SidecarClient<'a> {
@@ -440,12 +382,17 @@ impl<'a> SidecarClient<'a> {
         timeout: Duration,
     ) -> Result<PendingResponse, CliError> {
         let unreachable = |error| self.unreachable_error(error);
-        let (mut socket, host) = self.address.connect(timeout).map_err(unreachable)?;
+        let Connection {
+            mut socket,
+            host,
+            local_port,
+        } = self.address.connect(timeout).map_err(unreachable)?;
 
         // Read the token only after connecting, because a sidecar that is still starting may not
         // have created the file yet.
         let request = format!(
             "{method} {path} HTTP/1.0\r\nHost: {host}\r\nAccept: {accept}\r\n{}\
+             Pawl-Client-Port: {local_port}\r\n\
              Content-Type: {JSON}\r\nContent-Length: {}\r\n\r\n{body}",
             self.authorization_header()?,
             body.len(),

@@ -357,8 +357,8 @@ impl Guard<'_> {
             StreamEvent::Failed(_) => {
                 self.record_loss(LockLoss::stream_closed());
 
-                // If the sidecar is still running, it released the lease when the stream closed.
-                // Otherwise the backend keeps the key locked until the deadline.
+                // If the sidecar responds, it may have freed the key when the stream closed.
+                // Otherwise it or a forwarder has died, and the key is locked until the deadline.
                 if self.status.lease.is_sidecar_responding(self.sidecar) {
                     self.status.lease.expire();
                 }

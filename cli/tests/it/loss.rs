@@ -80,6 +80,8 @@ fn the_command_is_killed_immediately_if_the_stream_to_a_running_sidecar_breaks()
 
     // The lease's deadline is beyond the test's timeout, so only an immediate kill passes.
     wrapper.assert_exit_with(EXIT_LOST, "closed the connection");
+    // Behind a relay, only the wrapper's release frees the key before that deadline.
+    fixture.run("k", "true").assert_exit(0);
 }
 
 #[test]

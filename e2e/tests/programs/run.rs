@@ -4,6 +4,7 @@
 mod backend_urls;
 mod cron;
 mod descendants;
+mod forwarders;
 mod loss;
 mod nemesis;
 mod nesting;

@@ -1,6 +1,6 @@
 //! Ends leases, either because the owner releases them or because they are lost.
 
-use std::sync::Arc;
+use std::{sync::Arc, time::Duration};
 
 use pawl_lock::{BackendError, Instant, LeaseRef, LossReason, slot::SlotEvent};
 
@@ -108,6 +108,17 @@ impl Engine {
             .state()
             .end_lease(now, id, LeaseEnd::Disconnected, event);
     }
+
+    /// Like [`Engine::release_with_delay`], for an owner that is cut off and may still be working.
+    /// Its keys stay closed until its reported expiry or its release (invariant: Reported expiries
+    /// are binding).
+    pub fn release_at_expiry(&self, id: &LeaseId) {
+        self.extend_notice(id, Duration::MAX);
+
+        let now = self.clock().now();
+        // An error only means that the lease has already ended.
+        let _ = self.state().revoke_disconnected(now, id);
+    }
 }
 
 impl EngineState {
@@ -129,6 +140,25 @@ impl EngineState {
         let lease = self.leases.close(now, id, end, cause)?;
         for leased in lease.keys.as_slice() {
             self.slots.remove_holder(leased.slot, leased.lease);
+        }
+        self.settle(now);
+
+        Ok(())
+    }
+
+    /// Revokes the keys of a lease whose stream has closed. That counts as no loss, because its
+    /// owner may as well have exited.
+    fn revoke_disconnected(&mut self, now: Instant, id: &LeaseId) -> Result<(), EngineError> {
+        // A lease that has expired by now is closed as lost instead.
+        self.push_lease_event(id, SlotEvent::Touch)?;
+        self.settle(now);
+
+        let lease = self.leases.close(now, id, LeaseEnd::Disconnected, None)?;
+        self.leases.ended.set_lost_keys(*id, lease.keys.ids());
+        for (slot, lease) in lease.keys.ids() {
+            let reason = LossReason::NotRenewed;
+            self.slots.push(slot, SlotEvent::Revoke { lease, reason });
+            self.slots.remove_holder(slot, lease);
         }
         self.settle(now);
 

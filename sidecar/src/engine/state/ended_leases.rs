@@ -39,7 +39,7 @@ const RELEASED_LIMITS: HistoryLimits = HistoryLimits {
 #[derive(Debug, Default)]
 pub(crate) struct EndedLeases {
     ends: IdMap<LeaseId, LeaseEnd>,
-    /// The keys of the lost leases that their owners have not released yet.
+    /// The keys of the lost or cut off leases that their owners have not released yet.
     lost_keys: IdMap<LeaseId, Vec<(SlotId, LeaseRef)>>,
     /// The error of the last renewal of each lease that expired after a failed one.
     causes: IdMap<LeaseId, Arc<BackendError>>,
@@ -91,7 +91,7 @@ impl EndedLeases {
         self.break_notes.get(id).map(String::as_str)
     }
 
-    /// Remembers the keys of a lease that was just added as lost, for as long as its entry.
+    /// Remembers the reserved keys of a lease that was just added, for as long as its entry.
     pub(crate) fn set_lost_keys(&mut self, id: LeaseId, keys: Vec<(SlotId, LeaseRef)>) {
         self.lost_keys.insert(id, keys);
     }
