@@ -803,6 +803,9 @@ components:
         grants: { $ref: "#/components/schemas/KeyGrants" }
     Holder:
       type: object
+      description: >-
+        A lease of this sidecar, or another sidecar. For the latter, `since` and `heldForMs` say when it took the key,
+        and its current lease may be much younger.
       additionalProperties: true
       required: [owner, mode]
       properties:

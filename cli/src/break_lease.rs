@@ -14,8 +14,8 @@ use crate::{
     error::CliError,
     print_stderr, print_stdout,
     show::{
-        array_items, describe_key, describe_other_permits, format_age, holder_name, is_free,
-        plain_text,
+        self, array_items, describe_key, describe_other_permits, format_age, holder_name, is_free,
+        is_local_lease, plain_text,
     },
     sidecar::{RESPONSE_TIMEOUT, SidecarClient, SidecarOptions},
 };
@@ -72,7 +72,12 @@ pub(crate) fn break_lease(BreakOptions { args, sidecar }: &BreakOptions) -> Resu
             .iter()
             .any(|it| args.token == Some(token_of(it)));
     let is_shared = state["mode"] == "shared";
-    let holder = match (args.select(&holders, token_of, describe_holder), args.token) {
+    let describe = if is_local {
+        describe_lease
+    } else {
+        describe_hold
+    };
+    let holder = match (args.select(&holders, token_of, describe), args.token) {
         // The backend has one entry for each sidecar, which says nothing about its shared leases.
         (_, None) if !is_local && is_shared => None,
         (_, Some(token)) if !is_local && is_shared => Some(json!({ "fencingToken": token })),
@@ -82,7 +87,7 @@ pub(crate) fn break_lease(BreakOptions { args, sidecar }: &BreakOptions) -> Resu
         (Err(error), _) => return Err(error),
     };
     if let Some(holder) = &holder {
-        args.confirm(&describe_holder(holder))?;
+        args.confirm(&describe(holder))?;
     }
 
     let mut granted_before = None;
@@ -146,11 +151,13 @@ fn find_held_key(sidecar: &SidecarClient<'_>, key: &Key) -> Result<Value, CliErr
     Ok(state)
 }
 
-/// Returns the holders that are leases of this sidecar. Beside those, no other holder has a token.
+/// Returns the holders that are leases of this sidecar.
 fn local_leases(state: &Value) -> Vec<Value> {
-    let is_local = |holder: &&Value| state["local"] == true && holder["fencingToken"].is_u64();
     let holders = array_items(&state["holders"]);
-    holders.filter(is_local).cloned().collect()
+    holders
+        .filter(|it| is_local_lease(state, it))
+        .cloned()
+        .collect()
 }
 
 /// Returns how long to wait for a break, which takes up to two ttls at another sidecar. A holder
@@ -177,7 +184,8 @@ impl BreakCall<'_> {
     ///
     /// For another sidecar, the user was shown the token of a lease that may since have been
     /// followed by others, or nothing if the key is shared. That sidecar then lists its current
-    /// leases, and the selected one is broken if it is older than the first request.
+    /// leases. The selected one is broken if it is older than the first request, and the user has
+    /// confirmed its token.
     fn break_shown_lease(&self, holder: &Value) -> Result<Value, CliError> {
         let (problem, granted_before) = match self.send(holder) {
             Err(CliError::NotBroken(problem))
@@ -199,21 +207,25 @@ impl BreakCall<'_> {
 
         let mut leases = self.local_leases.clone();
         leases.extend(array_items(&problem["leases"]).cloned());
-        let selected = self.args.select(&leases, token_of, describe_holder);
+        let selected = self.args.select(&leases, token_of, describe_lease);
         let lease = selected.map_err(|error| count_omitted_leases(error, &problem))?;
         if !is_older_than(millis(&lease["heldForMs"]), waited) {
             return Err(CliError::Failed(format!(
                 "broke no lease: {} is now held by {}, which may have been granted after the \
                  request; to break that lease, add --token {}",
                 self.args.key.as_str(),
-                describe_holder(lease),
+                describe_lease(lease),
                 token_of(lease)
             )));
         }
 
-        // The backend learns of a new owner only with a renewal.
-        if lease["owner"] != holder["owner"] {
-            self.args.confirm(&describe_holder(lease))?;
+        // Owners do not tell leases apart, because all callers of a pod have the same by default.
+        if token_of(lease) != token_of(holder) {
+            if holder["owner"].is_string() {
+                let shown = token_of(holder);
+                print_stderr(format_args!("the lease with token {shown} has ended"));
+            }
+            self.args.confirm(&describe_lease(lease))?;
         }
         self.send(lease)
     }
@@ -302,18 +314,30 @@ impl BreakArgs {
     }
 }
 
-/// Describes a holder, of which only the token may be known.
-fn describe_holder(holder: &Value) -> String {
-    let token = token_of(holder);
-    if holder["owner"].is_null() {
+/// Describes a lease, of which only the token may be known.
+fn describe_lease(lease: &Value) -> String {
+    let token = token_of(lease);
+    if lease["owner"].is_null() {
         return format!("a lease with token {token}, if there is one");
     }
 
-    let owner = holder_name(holder);
-    let mode = holder["mode"].as_str().map(|mode| format!(" ({mode})"));
+    let owner = holder_name(lease);
+    let mode = lease["mode"].as_str().map(|mode| format!(" ({mode})"));
     let mode = mode.unwrap_or_default();
-    let age = format_age(&holder["heldForMs"]).unwrap_or_default();
+    let age = format_age(&lease["heldForMs"]).unwrap_or_default();
     format!("{owner}{mode} for {age}, with token {token}")
+}
+
+/// Like [`describe_lease`], for what the backend knows of another sidecar.
+fn describe_hold(hold: &Value) -> String {
+    if hold["owner"].is_null() {
+        return describe_lease(hold);
+    }
+    format!(
+        "{}, with token {}",
+        show::describe_hold(hold),
+        token_of(hold)
+    )
 }
 
 fn token_of(holder: &Value) -> u64 {

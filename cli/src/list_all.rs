@@ -12,8 +12,16 @@ use crate::{
     sidecar::{RESPONSE_TIMEOUT, SidecarClient, encode_key},
 };
 
+/// The backend knows only when a sidecar took the key, and not the age of its current lease.
 const HEADER: [&str; 8] = [
-    "KEY", "OWNER", "HOST", "MODE", "STATE", "TOKEN", "AGE", "WAITERS",
+    "KEY",
+    "OWNER",
+    "HOST",
+    "MODE",
+    "STATE",
+    "TOKEN",
+    "ON HOST FOR",
+    "WAITERS",
 ];
 
 /// Prints the held keys that start with `prefix`. If a page fails, it prints none, because part of

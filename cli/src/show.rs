@@ -255,6 +255,10 @@ impl ShowOptions {
 /// Describes who holds a key, or why else it would be refused, given the API's state of the key.
 pub(crate) fn describe_key(state: &Value) -> String {
     let describe = |holder: &Value| {
+        if !is_local_lease(state, holder) {
+            return describe_hold(holder);
+        }
+
         let owner = holder_name(holder);
         let mode = plain_text(&holder["mode"]);
         let since = format_age(&holder["heldForMs"])
@@ -279,6 +283,24 @@ pub(crate) fn describe_key(state: &Value) -> String {
             format!("{text}; it was granted to {holders}")
         }
     }
+}
+
+/// Returns whether a holder in the state of a key is a lease of the responding sidecar. Beside
+/// those, no other holder has a token.
+pub(crate) fn is_local_lease(state: &Value, holder: &Value) -> bool {
+    state["local"] == true && holder["fencingToken"].is_u64()
+}
+
+/// Describes a holder as the backend knows it. Its age is that of the sidecar's hold, which may
+/// have served many leases.
+pub(crate) fn describe_hold(hold: &Value) -> String {
+    let owner = holder_name(hold);
+    let mode = plain_text(&hold["mode"]);
+    let taken = format_age(&hold["heldForMs"]).map_or_default(|age| {
+        let since = plain_text(&hold["since"]);
+        format!(", whose sidecar took the key at {since} ({age} ago)")
+    });
+    format!("{owner} ({mode}){taken}")
 }
 
 /// Names a holder's owner and its host, unless that is unknown or the owner's name too.

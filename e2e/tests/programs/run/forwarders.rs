@@ -38,8 +38,9 @@ impl Forwarder {
         };
 
         let process = TestProcess::start(fixture.command("socat").args([listen, connect]));
-        wait_until("the forwarder listens", || {
-            fixture.path("relay").exists() || TcpStream::connect(("127.0.0.1", port)).is_ok()
+        wait_until("the forwarder listens", || match from {
+            Transport::Tcp => TcpStream::connect(("127.0.0.1", port)).is_ok(),
+            Transport::Unix => fixture.path("relay").exists(),
         });
         Self { process, url }
     }

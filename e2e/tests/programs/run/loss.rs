@@ -13,7 +13,7 @@ use super::servers::start_redis;
 /// at the remote one.
 pub(crate) struct SidecarPair {
     pub(crate) local: CliFixture,
-    remote: CliFixture,
+    pub(crate) remote: CliFixture,
     pub(crate) sidecar: TestSidecar,
     redis: RedisServer,
     _remote_sidecar: TestSidecar,

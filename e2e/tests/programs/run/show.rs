@@ -12,3 +12,22 @@ fn who_counts_the_waiters_of_other_sidecars() {
 
     assert!(who.contains("sidecars in the backend's queue: 1"), "{who}");
 }
+
+#[test]
+fn only_the_holders_sidecar_shows_the_age_of_a_lease() {
+    let pair = SidecarPair::new();
+    let _holder = pair.local.start_holder("k", "");
+
+    for (fixture, args, text) in [
+        (&pair.local, "who k", "(exclusive) since "),
+        (&pair.local, "list", " AGE "),
+        (
+            &pair.remote,
+            "who k",
+            "(exclusive), whose sidecar took the key at ",
+        ),
+        (&pair.remote, "list --all", " ON HOST FOR "),
+    ] {
+        fixture.pawl(args).assert_exit_with(0, text);
+    }
+}
