@@ -67,6 +67,8 @@ pub(crate) enum CliError {
     NotMarked(String),
     #[error("stopped the command to stay within --max-hold {}", duration::format(*.0))]
     MaxHold(Duration),
+    #[error("stopped the command for `pawl release --stop`")]
+    StoppedByRelease,
     /// The requested `maxHold` exceeds the policy's, which is the given one.
     #[error("the policy's lease.maxHold is only {}", duration::format(*.0))]
     AbovePolicyMaxHold(Duration),
@@ -127,7 +129,7 @@ impl CliError {
                 EXIT_LOST
             }
             Self::Failed(_) | Self::NotBroken(_) => EXIT_FAILURE,
-            Self::MaxHold(_) => EXIT_TIMED_OUT,
+            Self::MaxHold(_) | Self::StoppedByRelease => EXIT_TIMED_OUT,
             Self::Exec { source, .. } if source.kind() == io::ErrorKind::NotFound => EXIT_NOT_FOUND,
             Self::Exec { .. } | Self::System(_) => EXIT_CANNOT_EXECUTE,
             Self::Signal(signal) => signal_exit_code(*signal),

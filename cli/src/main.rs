@@ -85,8 +85,8 @@ fn execute(subcommand: CliCommand) -> Result<u8, CliError> {
     match subcommand {
         CliCommand::Run(options) => return run::run(options),
         CliCommand::Step(options) => return run::steps::run_step(options),
-        CliCommand::Acquire(_) => return run::steps::acquire(),
-        CliCommand::Release => run::steps::release()?,
+        CliCommand::Acquire(options) => return run::steps::acquire(&options),
+        CliCommand::Release { stop } => run::steps::release(stop)?,
         CliCommand::Who {
             key,
             permits,

@@ -23,6 +23,7 @@ use super::{
     lease::HeldLease,
     platform,
     signals::{SignalQueue, SignalSet},
+    steps::LeaseDirectory,
     stream::{EventStream, StreamEvent},
     time_limit::StopSchedule,
 };
@@ -48,6 +49,8 @@ pub(super) struct GuardConfig {
     pub(super) stop_signal: i32,
     /// The schedule of `--max-hold`.
     pub(super) time_limit: Option<StopSchedule>,
+    /// The directory of a step's lease.
+    pub(super) directory: Option<LeaseDirectory>,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -71,6 +74,8 @@ pub(super) struct GuardStatus {
     pub(super) loss: Option<LockLoss>,
     /// Whether the run has reached `--max-hold`. Once this is set, the work is being ended.
     pub(super) is_timed_out: bool,
+    /// Whether `pawl release --stop` has brought that time forward.
+    pub(super) is_stop_requested: bool,
     pub(super) exit: Option<CommandExit>,
     /// Whether the leftovers that the wrapper waits for are all helper daemons.
     pub(super) has_only_helpers: bool,
@@ -86,6 +91,7 @@ impl GuardStatus {
             lease,
             loss: None,
             is_timed_out: false,
+            is_stop_requested: false,
             exit: None,
             has_only_helpers: false,
             is_finished: false,
@@ -164,6 +170,7 @@ struct Guard<'a> {
     /// When the command exited.
     exited_at: Option<Instant>,
     status: GuardStatus,
+    time_limit: Option<StopSchedule>,
     stop: StopStage,
     leftovers: LeftoverState,
 }
@@ -230,6 +237,7 @@ pub(super) fn run_guard(wrapper: Pid) -> Result<(), CliError> {
         is_group_terminated: false,
         exited_at: None,
         status: GuardStatus::new(config.lease.clone()),
+        time_limit: config.time_limit,
         stop: StopStage::NotStarted,
         leftovers: LeftoverState::Undecided,
     };
@@ -244,6 +252,7 @@ impl Guard<'_> {
     /// Runs until no descendant is left.
     fn run(&mut self) -> io::Result<()> {
         while self.reap() && self.wrapper.is_alive() {
+            self.check_stop_request();
             self.check_time_limit();
             self.track_lease();
             self.wrapper.send_status(&self.status)?;
@@ -291,15 +300,24 @@ impl Guard<'_> {
         if let LeftoverState::Terminated { kill_at } = self.leftovers {
             earliest = earliest.min(kill_at);
         }
-        if let Some(limit) = self.config.time_limit {
+        if let Some(limit) = self.time_limit {
             earliest = earliest.min(limit.kill_at);
         }
         earliest
     }
 
+    /// Makes a step's time limit due after `pawl release --stop`.
+    fn check_stop_request(&mut self) {
+        let directory = self.config.directory.as_ref();
+        if !self.status.is_timed_out && directory.is_some_and(LeaseDirectory::is_stop_requested) {
+            self.status.is_stop_requested = true;
+            self.time_limit = self.time_limit.map(|limit| limit.advanced_to(clock::now()));
+        }
+    }
+
     /// Records that the run has reached `--max-hold`, unless its work is being ended already.
     fn check_time_limit(&mut self) {
-        let limit = self.config.time_limit;
+        let limit = self.time_limit;
         let is_due = limit.is_some_and(|limit| clock::now() >= limit.stop_at);
         if is_due
             && matches!(
@@ -389,7 +407,7 @@ impl Guard<'_> {
             .unwrap_or(Signal::TERM);
         let now = clock::now();
         // Until the lease is lost, its deadline keeps moving.
-        let expected_kill_at = match self.config.time_limit {
+        let expected_kill_at = match self.time_limit {
             Some(limit) if self.status.loss.is_none() => limit.kill_at,
             _ => self.kill_at(),
         };

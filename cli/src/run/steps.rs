@@ -7,6 +7,7 @@
 //!   leaves the outcome there, for a `pawl release` that may come much later.
 //! * A **step** is a run with a wrapper and a guard of its own ([`step`]). It gets the deadline and
 //!   the loss directly from the sidecar, so a holder that is stopped or dead cannot delay its end.
+//!   For the same reason, `pawl release --stop` creates a file, which each step's guard polls.
 //!
 //! A step's processes inherit its connection to the holder, so the step counts as running for as
 //! long as any of them lives. They also inherit the socket of the lease, which therefore outlasts

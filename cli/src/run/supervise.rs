@@ -199,6 +199,7 @@ impl<'a> CommandSupervisor<'a> {
             kill_after: options.command.kill_after,
             stop_signal: options.stop_signal().as_raw(),
             time_limit: grant.time_limit,
+            directory: grant.directory.clone(),
         };
         let (channel, guard_end) = Channel::pair()?;
         let guard_end = OwnedFd::from(guard_end);

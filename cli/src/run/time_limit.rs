@@ -62,6 +62,17 @@ impl TimeLimit {
     }
 }
 
+impl StopSchedule {
+    /// Returns the schedule that starts at `now`, and leaves the command as much time to stop.
+    pub(super) fn advanced_to(self, now: Instant) -> Self {
+        let earlier_by = self.stop_at.saturating_since(now);
+        Self {
+            stop_at: self.stop_at.min(now),
+            kill_at: self.kill_at.saturating_sub(earlier_by),
+        }
+    }
+}
+
 /// Parses the value of `--max-hold`.
 pub(super) fn parse(text: &str) -> Result<Duration, String> {
     let min = Ttl::MIN.as_duration();

@@ -15,6 +15,7 @@ use super::{
     lease::{GrantedPayload, HeldLease},
     nesting, options,
     signals::SignalQueue,
+    steps::LeaseDirectory,
     stream::{self, EventStream, StreamEvent},
     time_limit::{StopSchedule, TimeLimit},
 };
@@ -83,6 +84,8 @@ pub(super) struct Grant<'a> {
     pub(super) time_limit: Option<StopSchedule>,
     /// The descriptors that keep a step's lease for as long as any process has them.
     pub(super) keepalives: Vec<OwnedFd>,
+    /// Where a step learns of `pawl release --stop`.
+    pub(super) directory: Option<LeaseDirectory>,
 }
 
 impl Drop for Grant<'_> {
@@ -249,6 +252,7 @@ impl<'a> LeaseWaiter<'a> {
             payload,
             stream,
             keepalives: Vec::new(),
+            directory: None,
         }
     }
 

@@ -151,6 +151,76 @@ fn a_release_waits_for_the_running_step_and_admits_only_steps_inside_it() {
 }
 
 #[test]
+fn a_release_with_stop_ends_the_running_steps_before_it_frees_the_key() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    let lease = fixture.acquire("", &format!("--kill-after 2s {ARGS}"));
+    let mut slow = lease.start_work(IGNORE_TERM_SCRIPT);
+    let mut quick = lease.shell(
+        "exec pawl run --lease --stop-signal USR1 -c 'trap \"echo > usr1; exit\" USR1
+            echo > quick; while :; do sleep 0.02; done'",
+    );
+    fixture.wait_for_line("quick");
+    let mut successor = queue_successor(&fixture);
+
+    lease
+        .shell("pawl release --stop")
+        .assert_exit_with(0, "stopping the steps that are still running: 2");
+
+    successor.assert_exit(0);
+    for step in [&mut slow, &mut quick] {
+        step.assert_exit_with(EXIT_TIMED_OUT, "`pawl release --stop`");
+    }
+    assert!(fixture.path("term").exists() && fixture.path("usr1").exists());
+    assert!(!lease.path.exists());
+}
+
+#[test]
+fn a_release_with_stop_ends_a_step_whose_holder_was_killed() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    let lease = fixture.acquire("", ARGS);
+    let mut step = lease.start_work("");
+    lease.signal_holder(Signal::KILL);
+    lease.wait_for_holder_exit();
+
+    lease
+        .shell("pawl release --stop")
+        .assert_exit_with(EXIT_LOST, "was killed");
+
+    step.assert_exit(EXIT_TIMED_OUT);
+    fixture.run("k", "true").assert_exit(0);
+}
+
+#[test]
+fn a_second_acquire_warns_only_if_it_may_overwrite_a_live_lease() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    let lease = fixture.acquire("", ARGS);
+    let line = "PAWL_LEASE=$(TMPDIR=$PWD pawl acquire --max-hold 1h other) && pawl release";
+
+    let advice = format!("`PAWL_LEASE={} pawl release`", lease.path.display());
+    lease.shell(line).assert_exit_with(0, &advice);
+    assert_eq!(lease.step(line).assert_exit(0), "");
+
+    lease.signal_holder(Signal::TERM);
+    lease.wait_for_holder_exit();
+    assert_eq!(lease.shell(line).assert_exit(0), "");
+}
+
+#[test]
+fn an_acquire_whose_script_has_ended_says_that_it_has_released_the_key() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    let lease = fixture.acquire("", ARGS);
+    let mut script = fixture.shell(&format!("path=$(TMPDIR=$PWD pawl acquire {ARGS}); true"));
+    script.wait_for_output("waiting");
+    script.signal(Signal::TERM);
+    script.wait_for_exit();
+
+    lease.release().assert_exit(0);
+
+    script.wait_for_output("released the key k, because the script that asked for it has ended");
+    fixture.run("-n k", "true").assert_exit(0);
+}
+
+#[test]
 fn a_step_that_races_with_the_release_runs_under_the_lock_or_not_at_all() {
     let (fixture, _sidecar) = CliFixture::with_sidecar();
 
@@ -356,6 +426,10 @@ fn what_would_wait_for_its_own_lease_is_refused() {
         ("pawl acquire --max-hold 1h k", "not re-entrant"),
         (
             "pawl run --lease -- pawl release",
+            "the step that started it",
+        ),
+        (
+            "pawl run --lease -- pawl release --stop",
             "the step that started it",
         ),
     ] {

@@ -70,7 +70,9 @@ pub(crate) struct AcquireOptions {
 }
 
 /// Executes `pawl acquire`, whose arguments are valid, and returns the exit code.
-pub(crate) fn acquire() -> Result<u8, CliError> {
+pub(crate) fn acquire(options: &AcquireOptions) -> Result<u8, CliError> {
+    warn_of_live_lease();
+
     close_fds::set_fds_cloexec(FIRST_EXTRA_FD, &[]);
     let (socket, holder_end) = UnixStream::pair()?;
     let channel = Channel::from(OwnedFd::from(socket));
@@ -92,14 +94,48 @@ pub(crate) fn acquire() -> Result<u8, CliError> {
         match result {
             Ok(None) => {}
             Ok(Some(path)) => {
-                // Without the confirmation, the holder releases a lease that nobody knows of.
-                writeln!(io::stdout(), "{path}")?;
+                if let Err(error) = writeln!(io::stdout(), "{path}") {
+                    // Without the confirmation, the holder releases a lease that nobody knows of.
+                    drop(channel);
+                    holder.wait()?;
+                    return Err(undelivered_error(&options.key, &error));
+                }
                 channel.send(&(), &[])?;
                 return Ok(0);
             }
             Err(_) => return exit_code_of(&mut holder),
         }
     }
+}
+
+/// Warns if the caller is likely to overwrite the only reference to a lease. A refusal would not
+/// prevent that, because the shell assigns the empty output too. A step has its own copy of the
+/// variable.
+fn warn_of_live_lease() {
+    let Ok(directory) = LeaseDirectory::from_env() else {
+        return;
+    };
+
+    if let Some(entry) = directory.entry()
+        && !nesting::is_inside(&entry)
+        && matches!(directory.connect(), Ok(Some(_)))
+    {
+        options::warn(format_args!(
+            "PAWL_LEASE already holds a key, which stays locked until its --max-hold if you \
+             overwrite the variable. To release it, run `PAWL_LEASE={} pawl release`. To hold two \
+             keys, take the second inside a step: `pawl run --lease -- pawl run KEY -- COMMAND`",
+            directory.path().display()
+        ));
+    }
+}
+
+/// Explains that a lease was released because its path could not be printed.
+fn undelivered_error(key: &Key, error: &io::Error) -> CliError {
+    let cause = match error.kind() {
+        io::ErrorKind::BrokenPipe => "the script that asked for it has ended".into(),
+        _ => format!("the value for PAWL_LEASE cannot be printed: {error}"),
+    };
+    CliError::LeaseEnded(format!("released the key {key}, because {cause}"))
 }
 
 /// Copies what has arrived to standard error. Progress is dropped if nobody reads it, as in

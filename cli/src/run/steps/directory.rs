@@ -2,7 +2,7 @@
 
 use std::{
     env,
-    fs::{self, Permissions},
+    fs::{self, File, Permissions},
     io::{self, ErrorKind},
     os::{
         fd::OwnedFd,
@@ -15,6 +15,7 @@ use std::{
 };
 
 use rustix::process::geteuid;
+use serde::{Deserialize, Serialize};
 
 use crate::{
     error::CliError,
@@ -31,6 +32,8 @@ const SOCKET_FILE: &str = "socket";
 const ENTRY_FILE: &str = "held";
 /// The [`Outcome`] as JSON, once the lease has ended.
 const OUTCOME_FILE: &str = "outcome";
+/// An empty file that tells the running steps to stop.
+const STOP_FILE: &str = "stop";
 
 /// The maximum length of `TMPDIR` that leaves room for the rest of the socket's path, on macOS too.
 const MAX_TEMP_DIR_BYTES: usize = 75;
@@ -38,6 +41,7 @@ const MAX_TEMP_DIR_BYTES: usize = 75;
 /// Whether the lease lasted until its release, or else the message that says why not.
 pub(super) type Outcome = Result<(), String>;
 
+#[derive(Clone, Serialize, Deserialize)]
 pub(in crate::run) struct LeaseDirectory(PathBuf);
 
 impl LeaseDirectory {
@@ -130,6 +134,23 @@ impl LeaseDirectory {
         self.read(ENTRY_FILE).ok().flatten()
     }
 
+    pub(super) fn request_stop(&self) -> io::Result<()> {
+        match File::create_new(self.0.join(STOP_FILE)) {
+            Err(error) if error.kind() != ErrorKind::AlreadyExists => Err(error),
+            _ => Ok(()),
+        }
+    }
+
+    pub(in crate::run) fn is_stop_requested(&self) -> bool {
+        let file = self.0.join(STOP_FILE).symlink_metadata();
+        file.is_ok_and(|file| file.uid() == geteuid().as_raw())
+    }
+
+    /// Returns whether the holder has seen the end of all steps. One that was killed has not.
+    pub(super) fn has_outcome(&self) -> bool {
+        self.0.join(OUTCOME_FILE).exists()
+    }
+
     pub(super) fn write_outcome(&self, outcome: &Outcome) -> io::Result<()> {
         fs::write(self.0.join(OUTCOME_FILE), serde_json::to_vec(outcome)?)
     }
@@ -157,7 +178,7 @@ impl LeaseDirectory {
     /// Removes the directory, unless it has files that are not Pawl's.
     pub(super) fn remove(&self) {
         // What cannot be removed does no harm.
-        for name in [SOCKET_FILE, ENTRY_FILE, OUTCOME_FILE] {
+        for name in [SOCKET_FILE, ENTRY_FILE, OUTCOME_FILE, STOP_FILE] {
             let _ = fs::remove_file(self.0.join(name));
         }
         let _ = fs::remove_dir(&self.0);

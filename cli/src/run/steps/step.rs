@@ -65,6 +65,7 @@ pub(crate) fn run_step(options: StepOptions) -> Result<u8, CliError> {
     let key = ticket.payload.key.clone();
     let mut step = RunningStep {
         holder: holder.channel,
+        directory,
         was_killed: false,
         loss: None,
     };
@@ -80,6 +81,7 @@ pub(crate) fn run_step(options: StepOptions) -> Result<u8, CliError> {
 /// A step that the holder counts as running.
 struct RunningStep {
     holder: Channel,
+    directory: LeaseDirectory,
     was_killed: bool,
     loss: Option<LockLoss>,
 }
@@ -111,6 +113,7 @@ impl RunningStep {
             payload: ticket.payload,
             time_limit: ticket.time_limit,
             keepalives,
+            directory: Some(self.directory.clone()),
         };
         let mut signals = SignalQueue::new()?;
         let status = supervise::run_command(&options, &sidecar, &mut grant, &mut signals)?;
@@ -126,7 +129,11 @@ impl RunningStep {
     ) -> Result<CommandExit, CliError> {
         self.was_killed = status.was_killed();
         if status.has_reached_max_hold() {
-            return Err(CliError::MaxHold(max_hold));
+            return Err(if status.is_stop_requested {
+                CliError::StoppedByRelease
+            } else {
+                CliError::MaxHold(max_hold)
+            });
         }
 
         let loss = match (status.loss, status.exit) {
