@@ -11,6 +11,7 @@ mod nesting;
 mod once;
 mod private_sidecar;
 mod real_programs;
+mod recipes;
 mod refusals;
 mod servers;
 mod show;
