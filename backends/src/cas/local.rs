@@ -39,6 +39,7 @@ use observations::ObservationTable;
 mod cache;
 mod claims;
 mod eviction;
+mod next_holder;
 mod observations;
 
 /// How long the first hold of a key must last before its record is watched, so that keys that are
@@ -57,6 +58,8 @@ pub(super) struct LocalState {
     state: Mutex<Tables>,
     /// Notified when a watch must start or stop earlier than was scheduled.
     schedule_changed: Notify,
+    /// Notified when a watch has reported a lock record.
+    record_changed: Notify,
     /// False for a local store, which reports all changes without watches.
     has_watches: bool,
 }
@@ -105,6 +108,7 @@ impl LocalState {
             random: rand::random,
             state: Mutex::default(),
             schedule_changed: Notify::new(),
+            record_changed: Notify::new(),
             has_watches,
         }
     }
@@ -489,6 +493,7 @@ impl StoreWatcher for LocalState {
             ..DecisionContext::default()
         };
         let events = self.state().apply_change(key, snapshot, context);
+        self.record_changed.notify_waiters();
         for event in events {
             self.sink.send(event);
         }

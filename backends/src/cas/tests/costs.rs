@@ -78,6 +78,31 @@ async fn holds_of_all_ages_share_their_beats() {
     assert!((18..=61).contains(&writes), "{writes} writes in a minute");
 }
 
+#[tokio::test(start_paused = true)]
+async fn sidecars_that_take_turns_rarely_write_in_vain() {
+    const SIDECARS: usize = 4;
+    const TURNS: usize = 50;
+
+    let world = fault_free_world(store::DEFAULT_QUEUE_WRITE_INTERVAL);
+    let keys = [Key::try_new("a").unwrap()];
+    let take_turns = async |number| {
+        let sidecar = start_fifo_sidecar(&world, number, &keys);
+        for _ in 0..TURNS {
+            let grant = request_lease(&sidecar, &keys[0]).await.unwrap().unwrap();
+            sleep(millis(30)).await;
+            let release = SlotMessage::Event(SlotEvent::Release(grant.lease));
+            sidecar.send(&keys[0], release);
+            sleep(millis(1)).await;
+        }
+        sidecar
+    };
+    let _sidecars = futures::future::join_all((1..=SIDECARS).map(take_turns)).await;
+
+    // A turn takes a queue entry, a hold and a release.
+    let writes = world.requests.lock().writes;
+    assert!(writes < SIDECARS * TURNS * 7 / 2, "{writes} writes");
+}
+
 /// Starts a sidecar on a bucket, and a request that waits for the key `a` for `wait`.
 fn wait_on_bucket(
     world: &Arc<World>,
