@@ -43,27 +43,25 @@ use pawl_lock::{
 };
 use tokio::{
     sync::{Mutex as AsyncMutex, Notify},
-    time::{Instant, sleep, timeout},
+    time::{Instant, sleep},
 };
 
 use super::{
     InvalidUrlError, RedisBackend, RedisConfig,
     calls::{PROBE_KEY, ScriptClient, ServerRole},
-    connection::{RedisConnectionManager, RedisEndpoint, ServerKind},
     recovery::RecoveryMemory,
 };
 use crate::Scope;
-use errors::{
-    ClusterRedirect, explain_slots_error, no_slots_error, parse_redirect,
-    unfinished_migration_error,
-};
-use map::{HashSlotMap, parse_slot_ranges};
+use errors::{ClusterRedirect, no_slots_error, parse_redirect, unfinished_migration_error};
+use map::HashSlotMap;
 pub(super) use member::ClusterMember;
 
+mod discovery;
 mod errors;
 mod list;
 mod map;
 mod member;
+mod shard;
 
 /// How long a call is retried while its hash slot moves to another node.
 const MAX_RETRY_TIME: Duration = Duration::from_secs(1);
@@ -87,7 +85,7 @@ pub struct RedisClusterBackend {
     scope: Scope,
     sidecar_id: u64,
     host: OnceLock<Owner>,
-    /// Only used to compute the hash slots of keys. Each node has its own client for calls.
+    /// Only used to compute names and hash slots. Each node has its own client for calls.
     scripts: ScriptClient,
     map: Mutex<HashSlotMap<Arc<RedisBackend>>>,
     recovery_memory: Arc<RecoveryMemory>,
@@ -306,44 +304,6 @@ impl RedisClusterBackend {
                 "no Redis Cluster nodes are known",
             )
         }))
-    }
-
-    /// Sends `CLUSTER SLOTS` to one node, over a temporary connection.
-    async fn fetch_slot_ranges(&self, address: &str) -> Result<map::SlotRanges, BackendError> {
-        let endpoint = self.node_config(address).endpoint().map_err(|error| {
-            BackendError::new(
-                ErrorCategory::Config,
-                CallOutcome::NotApplied,
-                error.to_string(),
-            )
-        })?;
-        let endpoint = RedisEndpoint {
-            kind: ServerKind::ClusterNode,
-            ..endpoint
-        };
-
-        let request = async {
-            let connection = RedisConnectionManager::new(endpoint, None)
-                .connection()
-                .await?;
-            let mut command = redis::Cmd::new();
-            command.arg("CLUSTER").arg("SLOTS");
-            connection
-                .call(&command)
-                .await
-                .map_err(|error| explain_slots_error(error, address))
-        };
-        let response = timeout(MAP_REQUEST_TIMEOUT, request)
-            .await
-            .unwrap_or_else(|_| {
-                Err(BackendError::new(
-                    ErrorCategory::Connection,
-                    CallOutcome::NotApplied,
-                    format!("the Redis Cluster node {address} is not responding"),
-                ))
-            })?;
-
-        parse_slot_ranges(&response, address).ok_or_else(super::reply::unexpected_reply)
     }
 
     /// Maintains a connection to every primary, following changes of the slot map. Never returns.

@@ -2,6 +2,7 @@
 
 use std::{
     ffi::OsString,
+    net::Ipv4Addr,
     sync::{Arc, LazyLock},
     time::Duration,
 };
@@ -58,6 +59,7 @@ pub struct RedisOptions {
 /// A Redis server on free loopback ports. It is killed on drop.
 pub struct RedisServer {
     options: Arc<RedisOptions>,
+    host: Mutex<Ipv4Addr>,
     port: u16,
     tls_port: u16,
     dir: TempDir,
@@ -75,6 +77,7 @@ impl RedisServer {
         // Retry, because another process may bind one of the ports first.
         for _ in 0..5 {
             let server = Self {
+                host: Mutex::new(Ipv4Addr::LOCALHOST),
                 port: free_port(),
                 tls_port: free_port(),
                 dir: TempDir::with_prefix("pawl-redis-").expect("the directory can be created"),
@@ -102,12 +105,22 @@ impl RedisServer {
         })
     }
 
-    /// The plaintext port on 127.0.0.1.
+    /// The IP address, which is 127.0.0.1 until [`RedisServer::restart_at`] changes it.
+    pub fn host(&self) -> Ipv4Addr {
+        *self.host.lock()
+    }
+
+    /// The plaintext address, as `host:port`.
+    pub fn address(&self) -> String {
+        format!("{}:{}", self.host(), self.port)
+    }
+
+    /// The plaintext port.
     pub fn port(&self) -> u16 {
         self.port
     }
 
-    /// The TLS port on 127.0.0.1.
+    /// The TLS port.
     pub fn tls_port(&self) -> u16 {
         self.tls_port
     }
@@ -122,7 +135,7 @@ impl RedisServer {
 
     /// The plaintext URL.
     pub fn url(&self) -> String {
-        format!("redis://127.0.0.1:{}", self.port)
+        format!("redis://{}", self.address())
     }
 
     /// The TLS URL, with the host name `localhost`.
@@ -155,6 +168,21 @@ impl RedisServer {
             "redis-server failed to restart: {}",
             self.log()
         );
+    }
+
+    /// Like [`RedisServer::restart`], but at another loopback address, as a pod gets a new one.
+    /// That needs Linux.
+    ///
+    /// # Panics
+    /// If the server fails to start.
+    pub fn restart_at(&self, host: Ipv4Addr) {
+        let path = self.dir.path().join("redis.conf");
+        let config = std::fs::read_to_string(&path).expect("the server has run");
+        let config = format!("{config}\nbind {host}\nbind-source-addr {host}\n");
+        std::fs::write(path, config).expect("the directory is writable");
+
+        *self.host.lock() = host;
+        self.restart();
     }
 
     /// Deletes the persisted data. Call this after [`RedisServer::kill`].

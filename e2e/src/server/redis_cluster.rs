@@ -127,8 +127,7 @@ impl RedisClusterSet {
 
     /// The `host:port` addresses of the initial primaries.
     pub fn addresses(&self) -> Vec<String> {
-        let ports = self.primaries.iter().map(RedisServer::port);
-        ports.map(|port| format!("127.0.0.1:{port}")).collect()
+        self.primaries.iter().map(RedisServer::address).collect()
     }
 
     /// The servers that started as primaries.
@@ -184,6 +183,8 @@ fn start_node(options: &RedisOptions) -> (RedisServer, u16) {
         ),
         // A replica can only be promoted after it has received data, and a ping is enough.
         "repl-ping-replica-period 1".to_owned(),
+        // Protected mode refuses a node at any other loopback address than 127.0.0.1.
+        "protected-mode no".to_owned(),
     ]);
     (RedisServer::start(options), bus_port)
 }

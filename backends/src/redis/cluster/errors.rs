@@ -8,7 +8,7 @@ use pawl_lock::{
 };
 use redis::RedisError;
 
-use super::map::node_address;
+use super::shard::node_address;
 
 /// A node's response to a call for a hash slot that it cannot serve.
 pub(super) enum ClusterRedirect {

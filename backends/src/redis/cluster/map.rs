@@ -5,8 +5,6 @@ use std::{
     hash::{BuildHasher as _, BuildHasherDefault, DefaultHasher},
 };
 
-use redis::Value;
-
 use crate::redis::hash_slot::SLOT_COUNT;
 
 /// Inclusive ranges of hash slots, each with the address of the primary that serves it.
@@ -101,72 +99,16 @@ impl<T: Clone> HashSlotMap<T> {
     }
 }
 
-/// Parses the response to `CLUSTER SLOTS` from the node at `queried_address`.
-pub(super) fn parse_slot_ranges(response: &Value, queried_address: &str) -> Option<SlotRanges> {
-    let Value::Array(ranges) = response else {
-        return None;
-    };
-    ranges
-        .iter()
-        .map(|range| parse_slot_range(range, queried_address))
-        .collect()
-}
-
-fn parse_slot_range(range: &Value, queried_address: &str) -> Option<((u16, u16), String)> {
-    let Value::Array(range) = range else {
-        return None;
-    };
-    let [Value::Int(from), Value::Int(to), Value::Array(primary), ..] = &range[..] else {
-        return None;
-    };
-    let [host, Value::Int(port), ..] = &primary[..] else {
-        return None;
-    };
-
-    let from = u16::try_from(*from).ok()?;
-    let to = u16::try_from(*to).ok()?;
-    let host = match host {
-        Value::BulkString(host) => std::str::from_utf8(host).ok()?,
-        Value::Nil => "",
-        _ => return None,
-    };
-    let address = node_address(host, u16::try_from(*port).ok()?, queried_address)?;
-
-    (from <= to && to < SLOT_COUNT).then_some(((from, to), address))
-}
-
-/// Returns the `host:port` of a node that the node at `queried_address` has named.
-///
-/// Redis writes an IPv6 address without brackets. If it does not know the node's host, or is
-/// configured not to name it, the client is to keep the host that it has used.
-pub(super) fn node_address(host: &str, port: u16, queried_address: &str) -> Option<String> {
-    Some(match host {
-        "" | "?" => format!("{}:{port}", queried_address.rsplit_once(':')?.0),
-        host if host.contains(':') => format!("[{host}]:{port}"),
-        host => format!("{host}:{port}"),
-    })
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn bulk_string(text: &str) -> Value {
-        Value::BulkString(text.as_bytes().to_vec())
-    }
-
-    fn range(from: i64, to: i64, host: Value, port: i64) -> Value {
-        let primary = Value::Array(vec![host, Value::Int(port), bulk_string("id")]);
-        Value::Array(vec![Value::Int(from), Value::Int(to), primary])
-    }
-
     #[test]
-    fn map_is_parsed_and_a_slot_is_reassigned() {
-        let response = Value::Array(vec![
-            range(0, 99, bulk_string("10.0.0.1"), 6379),
-            range(100, 16383, bulk_string("::1"), 6380),
-        ]);
-        let ranges = parse_slot_ranges(&response, "seed:1").unwrap();
+    fn map_is_built_and_a_slot_is_reassigned() {
+        let ranges = vec![
+            ((0, 99), "10.0.0.1:6379".to_owned()),
+            ((100, 16383), "[::1]:6380".to_owned()),
+        ];
         let nodes = ranges
             .iter()
             .map(|(_, address)| (address.clone(), address.clone()));
@@ -181,19 +123,5 @@ mod tests {
         assert_eq!(map.nodes().len(), 3);
 
         assert_eq!(HashSlotMap::<String>::default().owner(5), None);
-    }
-
-    #[test]
-    fn missing_host_defaults_to_the_queried_node() {
-        for unknown in [bulk_string(""), bulk_string("?"), Value::Nil] {
-            let response = Value::Array(vec![range(0, 16383, unknown, 7000)]);
-            assert_eq!(
-                parse_slot_ranges(&response, "seed:1").unwrap(),
-                [((0, 16383), "seed:7000".to_owned())]
-            );
-        }
-
-        let out_of_range = Value::Array(vec![range(0, 16384, bulk_string("a"), 1)]);
-        assert_eq!(parse_slot_ranges(&out_of_range, "seed:1"), None);
     }
 }

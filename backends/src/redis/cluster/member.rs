@@ -5,15 +5,10 @@ use std::sync::Arc;
 use pawl_lock::{BackendError, backend::ErrorCategory};
 
 use super::{
-    errors::{explain_slots_error, parse_redirect},
-    map::parse_slot_ranges,
+    errors::parse_redirect,
+    shard::{find_own_shard, list_shards},
 };
-use crate::redis::{
-    calls::ScriptClient, connection::RedisConnection, hash_slot, recovery::RecoveryMemory, reply,
-};
-
-/// How many names of records there are. That is enough to have several in each hash slot.
-const RECORD_COUNT: u32 = 1 << 18;
+use crate::redis::{calls::ScriptClient, connection::RedisConnection, recovery::RecoveryMemory};
 
 /// How many records a check tries while their hash slots are migrating.
 const MAX_CANDIDATES: usize = 16;
@@ -33,24 +28,13 @@ impl ClusterMember {
         &self,
         scripts: &ScriptClient,
         connection: &RedisConnection,
-    ) -> Result<impl Iterator<Item = u32>, BackendError> {
-        let response = connection.call(redis::cmd("CLUSTER").arg("SLOTS")).await;
-        let response = response.map_err(|error| explain_slots_error(error, &self.address))?;
-        let mut ranges =
-            parse_slot_ranges(&response, &self.address).ok_or_else(reply::unexpected_reply)?;
+    ) -> Result<Vec<u32>, BackendError> {
+        let shards = list_shards(connection, &self.address).await?;
+        let own = find_own_shard(&shards, connection, &self.address, scripts).await?;
+        let own = own.ok_or_else(|| self.lost_slots_error())?;
 
-        ranges.retain(|(_, address)| *address == self.address);
-        if ranges.is_empty() {
-            return Err(self.lost_slots_error());
-        }
-
-        let is_served = move |number: &u32| {
-            let slot = hash_slot::for_key(&scripts.recovery_record(*number));
-            ranges
-                .iter()
-                .any(|((from, to), _)| (*from..=*to).contains(&slot))
-        };
-        Ok((0..RECORD_COUNT).filter(is_served).take(MAX_CANDIDATES))
+        let numbers = shards[own].record_numbers(scripts);
+        Ok(numbers.take(MAX_CANDIDATES).collect())
     }
 
     /// Returns whether a call has failed because its hash slot has left this node, or is leaving.

@@ -1,4 +1,6 @@
-//! Moves slots, and adds and removes nodes, while a Redis Cluster is in use.
+//! Moves slots, and adds, moves and removes nodes, while a Redis Cluster is in use.
+
+use std::net::Ipv4Addr;
 
 use pawl_fixtures::wait::wait_until;
 
@@ -21,14 +23,14 @@ impl RedisClusterSet {
         let source = self.current_primary(from);
         let target = self.current_primary(to);
         let slot = slot.to_string();
-        let port = target.port().to_string();
+        let (host, port) = (target.host().to_string(), target.port().to_string());
 
         loop {
             let keys: Vec<String> = source.run(&["CLUSTER", "GETKEYSINSLOT", &slot, "100"]);
             if keys.is_empty() {
                 break;
             }
-            let mut migrate = vec!["MIGRATE", "127.0.0.1", &port, "", "0", "5000", "KEYS"];
+            let mut migrate = vec!["MIGRATE", &host, &port, "", "0", "5000", "KEYS"];
             migrate.extend(keys.iter().map(String::as_str));
             let _: String = source.run(&migrate);
         }
@@ -62,6 +64,28 @@ impl RedisClusterSet {
             self.start_migration(slot, from, to);
             self.finish_migration(slot, from, to);
         }
+    }
+
+    /// Returns a loopback address that no node has had yet.
+    pub fn unused_host(&self) -> Ipv4Addr {
+        let highest = self.nodes().map(RedisServer::host).max();
+        Ipv4Addr::from_bits(highest.unwrap_or(Ipv4Addr::LOCALHOST).to_bits() + 1)
+    }
+
+    /// Kills a node, restarts it at `host`, and waits until the others have learned that. The node
+    /// itself goes on naming its first address.
+    ///
+    /// # Panics
+    /// If the other nodes do not find it.
+    pub fn move_node(&self, node: &RedisServer, host: Ipv4Addr) {
+        node.kill();
+        node.restart_at(host);
+
+        let entry = format!(" {}@", node.address());
+        wait_until("the other nodes know the new address", || {
+            let mut others = self.nodes().filter(|other| other.port() != node.port());
+            others.all(|other| other.run::<String>(&["CLUSTER", "NODES"]).contains(&entry))
+        });
     }
 
     /// Adds a shard (a primary without slots, and its replica), and returns its index.

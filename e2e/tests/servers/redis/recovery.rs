@@ -27,9 +27,13 @@ use super::fixture::{
     start_server,
 };
 
+mod addresses;
 mod topologies;
 
 const POLICY_TTL: Duration = Duration::from_secs(10);
+
+/// The ttl of the tests that wait for the end of a pause.
+const SHORT_TTL: Duration = Duration::from_secs(1);
 
 /// Builds an attempt with the policy's ttl, for a key that nobody holds.
 fn short_attempt() -> AcquireRequest {

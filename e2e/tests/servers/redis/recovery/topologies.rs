@@ -16,7 +16,7 @@ use crate::redis::fixture::{
 };
 
 /// A failure detection timeout that no test reaches, so that only a forced failover happens.
-const NO_FAILOVER: Duration = Duration::from_mins(5);
+pub(super) const NO_FAILOVER: Duration = Duration::from_mins(5);
 
 fn open_cluster(set: &RedisClusterSet) -> BackendHandle {
     open_cluster_backend(RedisConfig::new(""), set.addresses())
