@@ -226,20 +226,28 @@ impl Nemesis {
         workers
     }
 
-    /// Checks that every key can be acquired after the faults, and records those that cannot as
-    /// stuck. The timeout leaves time for leaked leases to expire and for restarted Redlock nodes
-    /// to count towards the quorum again.
+    /// Checks that every sidecar can acquire every key after the faults, and records the keys that
+    /// are stuck. One sidecar would not do: it may serve a key from a hold that it already has, or
+    /// be the only one that still finds the key's server.
+    ///
+    /// The timeout leaves time for leaked leases to expire, for a recovery pause to end, and for
+    /// restarted Redlock nodes to count towards the quorum again.
     async fn acquire_all_keys(&self, context: &RoundContext) {
         let max_wait = MAX_HOLD + self.harness.backend.max_ttl() + Duration::from_secs(3);
 
+        let addresses: [_; SIDECAR_COUNT] =
+            std::array::from_fn(|sidecar| self.harness.pods[sidecar].sidecar.api);
+
         let mut acquires = JoinSet::new();
         for (index, key) in context.keys().into_iter().enumerate() {
-            let sidecar = index % SIDECAR_COUNT;
-            let address = self.harness.pods[sidecar].sidecar.api;
             acquires.spawn(async move {
-                acquire_with_retries(address, &key, max_wait)
-                    .await
-                    .map_err(|error| (key, error))
+                for turn in 0..SIDECAR_COUNT {
+                    let sidecar = (index + turn) % SIDECAR_COUNT;
+                    acquire_with_retries(addresses[sidecar], &key, max_wait)
+                        .await
+                        .map_err(|error| (key.clone(), format!("sidecar {sidecar}: {error}")))?;
+                }
+                Ok::<(), (String, String)>(())
             });
         }
 

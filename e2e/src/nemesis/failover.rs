@@ -49,6 +49,34 @@ impl NemesisHarness {
         }
         true
     }
+
+    /// Restarts a primary of the Cluster at a new address. `shard` selects it.
+    pub(super) async fn move_primary(&mut self, shard: usize) {
+        let BackendServers::Cluster(servers) = &self.servers else {
+            return;
+        };
+
+        // The policies list IP addresses, so the last shard stays where new sidecars can find it.
+        let pair = servers.pair(shard % (SHARDS - 1));
+        let (primary, _) = block_in_place(|| pair.wait_until_synced());
+        let host = servers.unused_host();
+
+        primary.kill();
+        let index = servers
+            .ports()
+            .into_iter()
+            .position(|port| port == primary.port());
+        let index = index.expect("the primary is a node of the Cluster");
+        for pod in &mut self.pods {
+            pod.proxies[index].move_to(host).await;
+        }
+
+        block_in_place(|| {
+            servers.move_node(primary, host);
+            pair.wait_until_synced();
+            servers.wait_until_up();
+        });
+    }
 }
 
 impl BackendServers {

@@ -48,7 +48,7 @@ pub(super) enum BackendServers {
 /// A sidecar, its policy directory, and its proxies to the servers.
 pub(super) struct SimulatedPod {
     pub(super) sidecar: SidecarProcess,
-    proxies: Vec<TcpProxy>,
+    pub(super) proxies: Vec<TcpProxy>,
     /// The `spec.backend` of the pod's policies.
     backend_spec: Value,
     policies: TempDir,

@@ -59,6 +59,8 @@ impl NemesisHarness {
             } else if fault == Fault::ResetCaller {
                 // The acquire may still fail because of the previous fault.
                 drop(self.reset_caller(context, sidecar).await);
+            } else if fault == Fault::MoveServer {
+                self.move_primary(sidecar).await;
             } else if !self.try_inject_failover(fault, sidecar).await {
                 self.inject_fault(fault, sidecar).await;
             }
@@ -167,6 +169,7 @@ impl NemesisHarness {
             | Fault::GoIdle
             | Fault::ResetCaller
             | Fault::MoveSlots
+            | Fault::MoveServer
             | Fault::LoseWrites => {}
             Fault::ChangeTtl => self.change_ttl().await,
             Fault::EditBackend => self.edit_backend().await,

@@ -92,6 +92,8 @@ pub enum Fault {
     IsolateServer,
     /// The hash slots of the rounds' keys move from one Redis Cluster node to another.
     MoveSlots,
+    /// A primary of a Redis Cluster is killed, and restarted with its data at a new IP address.
+    MoveServer,
     /// A replica that lacks the latest writes replaces its primary, while the policies do not wait
     /// for replicas.
     LoseWrites,
@@ -159,6 +161,12 @@ impl RoundPlan {
         // This fault takes longer than all others together, so only every fourth round has it.
         if seed.is_multiple_of(4) {
             plan.faults.insert(plan.faults.len() / 2, Fault::GoIdle);
+        }
+
+        // This one comes last, so that no failover hides its effect. Another version may never
+        // recover from it.
+        if backend == BackendSetup::Cluster && other_checkout().is_none() {
+            plan.faults.push(Fault::MoveServer);
         }
         plan
     }

@@ -2,7 +2,7 @@
 //! the history.
 
 use std::{
-    collections::BTreeMap,
+    collections::{BTreeMap, BTreeSet},
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU32, Ordering},
@@ -233,9 +233,15 @@ impl RoundContext {
             .cloned()
     }
 
-    /// Returns every key whose resource has been accessed.
-    pub(super) fn keys(&self) -> Vec<String> {
-        self.0.resources.lock().keys().cloned().collect()
+    /// Returns every key that was requested, granted or not, and those of the permits.
+    pub(super) fn keys(&self) -> BTreeSet<String> {
+        let mut all: BTreeSet<String> = self.0.resources.lock().keys().cloned().collect();
+        for entry in self.0.history.lock().iter() {
+            if let HistoryEvent::Acquire { keys, .. } = &entry.event {
+                all.extend(keys.iter().cloned());
+            }
+        }
+        all
     }
 }
 
