@@ -16,12 +16,14 @@
 //! * **Renewals go on.** A hold that the server still has was never free for anybody else, unless a
 //!   former primary goes on granting. For the same reason, it may serve further leases.
 //! * **In a Cluster**, each primary has a record: the one with the lowest number whose hash slot it
-//!   serves.
+//!   serves. A resharding can make that a number without a record, which on a node that was once
+//!   flushed looks like another flush. So such a node also gets *spare* records.
 //!
 //! Redis does not tell whether a restart or a failover has lost anything, so each of them pauses.
 
 use std::{sync::Arc, time::Duration};
 
+use futures::future::join_all;
 use parking_lot::Mutex;
 use pawl_kit::clock::Clock;
 use pawl_lock::{
@@ -37,11 +39,11 @@ use super::{
     RedisConfig,
     calls::{NO_PROPOSED_TOKEN, ScriptClient},
     cluster::ClusterMember,
-    connection::{RedisConnection, RedisConnectionManager},
+    connection::{RedisConnection, RedisConnectionManager, ScriptInvocation},
     reply,
 };
-use memory::Epoch;
 pub(super) use memory::RecoveryMemory;
+use memory::{Epoch, EpochState};
 
 mod memory;
 
@@ -51,12 +53,19 @@ const NOTE_LIFETIME: Duration = Duration::from_mins(1);
 /// The minimum time between two checks in the background.
 const MIN_WATCH_INTERVAL: Duration = Duration::from_millis(500);
 
+/// When an acquire is retried that a script has refused, although the check has found no pause.
+const UNEXPLAINED_RETRY_DELAY: Duration = Duration::from_millis(500);
+
 /// The number of the record on a server that is not part of a Cluster.
 const STANDALONE_RECORD: u32 = 0;
 
 const UNIDENTIFIED_MESSAGE: &str = "the Redis server does not report its run_id, so a restart or \
                                     a failover cannot be detected: grant the user +info, or set \
                                     recoveryPause: Disabled in the policy";
+
+const SINGLE_SLOT_MESSAGE: &str = "the Redis Cluster does not let a script read a key in another \
+                                   hash slot (allow-cross-slot-keys), which the recovery pause \
+                                   needs: set recoveryPause: Disabled in the policy";
 
 /// Keeps the recovery pause of one server. Does nothing if the policy has turned the pause off.
 pub(super) struct RecoveryPause {
@@ -87,6 +96,7 @@ struct CheckReply {
     pause_left: Duration,
     noted_ttl: Duration,
     longest_ttl: Duration,
+    was_flushed: bool,
     server: String,
 }
 
@@ -179,7 +189,11 @@ impl RecoveryPause {
         if let AcquireResponse::Busy(busy) = &mut response
             && busy.reason == BusyReason::Recovering
         {
-            busy.retry_in = Some(pause_left);
+            busy.retry_in = Some(if pause_left.is_zero() {
+                UNEXPLAINED_RETRY_DELAY
+            } else {
+                pause_left
+            });
         }
         Ok(response)
     }
@@ -208,7 +222,7 @@ impl RecoveryPause {
         }
     }
 
-    /// Runs a check, and returns a finding if the server is in its pause or cannot be identified.
+    /// Runs a check, and returns a finding if the server is in its pause or cannot keep one.
     pub(super) async fn finding(
         &self,
         connection: &RedisConnection,
@@ -223,8 +237,8 @@ impl RecoveryPause {
                 Finding::recovering(status_reasons::RECOVERING, end, message)
             })),
             Err(error) if error.category() == ErrorCategory::Unsafe => Ok(Some(Finding::fatal(
-                status_reasons::AUTH_FAILED,
-                UNIDENTIFIED_MESSAGE,
+                error.reason().unwrap_or(status_reasons::AUTH_FAILED),
+                error.to_string(),
             ))),
             Err(error) => Err(error),
         }
@@ -261,7 +275,8 @@ impl RecoveryPause {
     /// Checks the server's record, notes `ttl` in it, and returns the end of the pause, if any.
     ///
     /// # Errors
-    /// Fails with [`ErrorCategory::Unsafe`] if the server does not identify itself.
+    /// Fails with [`ErrorCategory::Unsafe`] if the server does not identify itself, or its scripts
+    /// cannot read the record.
     pub(super) async fn check(
         &self,
         connection: &RedisConnection,
@@ -271,12 +286,18 @@ impl RecoveryPause {
             return Ok(None);
         }
         let Some(member) = &self.member else {
-            return self.check_record(connection, STANDALONE_RECORD, ttl).await;
+            return self
+                .check_record(connection, STANDALONE_RECORD, &[], ttl)
+                .await;
         };
 
         // A record is out of reach while its hash slot is migrating.
-        for number in member.record_numbers(&self.scripts, connection).await? {
-            match self.check_record(connection, number, ttl).await {
+        let numbers = member.record_numbers(&self.scripts, connection).await?;
+        for &number in &numbers {
+            let mut others = numbers.clone();
+            others.retain(|other| *other != number);
+
+            match self.check_record(connection, number, &others, ttl).await {
                 Err(error) if member.is_redirect(&error) => {}
                 checked => return checked,
             }
@@ -284,32 +305,25 @@ impl RecoveryPause {
         Err(member.lost_slots_error())
     }
 
+    /// Checks one record. In a Cluster, `others` are the numbers that would take its place.
     async fn check_record(
         &self,
         connection: &RedisConnection,
         number: u32,
+        others: &[u32],
         ttl: Duration,
     ) -> Result<Option<Instant>, BackendError> {
         let started_at = self.clock.now();
-        let (known_epoch, known) = self.memory.recall(number, started_at).unwrap_or_default();
-        let holds_left = known.holds_end.saturating_since(started_at);
+        let known = self.memory.recall(number, started_at);
 
-        let mut script = self.scripts.recovery_invocation(number);
-        for duration in [self.memory.policy_ttl(), ttl, NOTE_LIFETIME] {
-            script.arg(duration.as_millis());
-        }
-        script.arg(known_epoch);
-        for duration in [known.longest_ttl, holds_left] {
-            script.arg(duration.as_millis());
-        }
+        let mut script = self.invocation(number, ttl, known, started_at);
         if self.member.is_some() {
             script.arg(&*self.known_server.lock());
         }
-
-        let checked = reply::decode(&connection.invoke(&script).await?, CheckReply::parse)?;
-        let checked = checked.ok_or_else(|| {
-            BackendError::not_applied(ErrorCategory::Unsafe, UNIDENTIFIED_MESSAGE)
-        })?;
+        for other in others {
+            script.arg(self.scripts.recovery_record(*other));
+        }
+        let checked = reply::decode(&connection.invoke(&script).await?, CheckReply::parse)??;
 
         let now = self.clock.now();
         let pause_end =
@@ -323,10 +337,54 @@ impl RecoveryPause {
             noted_until: started_at.saturating_add(NOTE_LIFETIME),
             pause_end,
         };
-        connection.checked_record.store(Some(Arc::new(record)));
-        *self.known_server.lock() = checked.server;
+        let previous = connection.checked_record.swap(Some(Arc::new(record)));
+        self.known_server.lock().clone_from(&checked.server);
 
+        if checked.was_flushed && previous.is_none_or(|it| it.epoch_id() != checked.epoch) {
+            self.create_spares(connection, others, &checked).await;
+        }
         Ok(pause_end)
+    }
+
+    /// Creates the records that would take the place of the one that was just checked. A failure
+    /// costs at most one needless pause.
+    async fn create_spares(
+        &self,
+        connection: &RedisConnection,
+        numbers: &[u32],
+        checked: &CheckReply,
+    ) {
+        // During a pause, a spare must not be told that the node has lost nothing.
+        let is_paused = !checked.pause_left.is_zero();
+        let known_server = if is_paused { "" } else { &checked.server };
+
+        let checks = numbers.iter().copied().map(|number| async move {
+            let mut script = self.invocation(number, Duration::ZERO, None, self.clock.now());
+            drop(connection.invoke(script.arg(known_server)).await);
+        });
+        join_all(checks).await;
+    }
+
+    /// Starts the invocation of a check, up to the arguments that only a Cluster has.
+    fn invocation(
+        &self,
+        number: u32,
+        ttl: Duration,
+        known: Option<(u64, EpochState)>,
+        now: Instant,
+    ) -> ScriptInvocation {
+        let (known_epoch, known) = known.unwrap_or_default();
+        let holds_left = known.holds_end.saturating_since(now);
+
+        let mut script = self.scripts.recovery_invocation(number);
+        for duration in [self.memory.policy_ttl(), ttl, NOTE_LIFETIME] {
+            script.arg(duration.as_millis());
+        }
+        script.arg(known_epoch);
+        for duration in [known.longest_ttl, holds_left] {
+            script.arg(duration.as_millis());
+        }
+        script
     }
 }
 
@@ -338,22 +396,28 @@ impl CheckedRecord {
 }
 
 impl CheckReply {
-    /// Parses a reply. The inner value is `None` if the server does not identify itself.
-    #[expect(
-        clippy::option_option,
-        reason = "the outer one is that of every parser"
-    )]
-    fn parse(text: &str) -> Option<Option<Self>> {
-        if text == "unidentified" {
-            return Some(None);
+    /// Parses a reply. It is an error if the server cannot keep a pause.
+    fn parse(text: &str) -> Option<Result<Self, BackendError>> {
+        let refusal = |reason, message: &'static str| {
+            let error = BackendError::not_applied(ErrorCategory::Unsafe, message);
+            Some(Err(error.with_reason(reason)))
+        };
+        match text {
+            "unidentified" => return refusal(status_reasons::AUTH_FAILED, UNIDENTIFIED_MESSAGE),
+            "single-slot" => {
+                return refusal(status_reasons::VERSION_UNSUPPORTED, SINGLE_SLOT_MESSAGE);
+            }
+            _ => {}
         }
 
-        let [epoch, pause_left, noted_ttl, longest_ttl, server] = reply::split_fields(text);
-        Some(Some(Self {
+        let [epoch, pause_left, noted_ttl, longest_ttl, flushes, server] =
+            reply::split_fields(text);
+        Some(Ok(Self {
             epoch: epoch.parse().ok()?,
             pause_left: reply::parse_millis(pause_left)?,
             noted_ttl: reply::parse_millis(noted_ttl)?,
             longest_ttl: reply::parse_millis(longest_ttl)?,
+            was_flushed: flushes != "0",
             server: server.to_owned(),
         }))
     }

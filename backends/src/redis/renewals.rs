@@ -120,7 +120,7 @@ impl RenewalSender {
             .renew_batch(connection, requests, NO_PROPOSED_TOKEN)
             .await?;
 
-        // After a flush, a new sidecar may have created a record without a pause.
+        // After a flush, a new sidecar may have created a record with too short a pause, or none.
         if renewed.contains(&Some(RenewResponse::NotOwner)) {
             drop(Box::pin(self.recovery.check(connection, longest_ttl)).await);
         }

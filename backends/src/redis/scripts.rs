@@ -7,7 +7,8 @@
 //! a held lock. A release that includes the next attempt needs no more memory than it frees.
 //!
 //! The scripts with `scripts/pause.lua` have the `allow-cross-slot-keys` flag, to read the recovery
-//! record of a Cluster's node. They write only in the hash slot of their lock.
+//! record of a Cluster's node. They write only in the hash slot of their lock. The check of that
+//! record has the flag to test such a read.
 
 use std::sync::LazyLock;
 
@@ -190,7 +191,7 @@ pub static WRITE_BREAK: LazyLock<Script> = script!(
 
 /// Starts, extends or ends the recovery pause.
 pub static CHECK_RECOVERY: LazyLock<Script> = script!(
-    "#!lua flags=allow-oom\n",
+    "#!lua flags=allow-oom,allow-cross-slot-keys\n",
     include_str!("scripts/prelude.lua"),
     include_str!("scripts/clock.lua"),
     include_str!("scripts/check_recovery.lua")

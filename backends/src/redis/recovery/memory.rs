@@ -5,8 +5,8 @@ use std::{collections::HashMap, sync::Arc, time::Duration};
 use parking_lot::Mutex;
 use pawl_lock::{Instant, Ttl};
 
-/// How long an epoch is remembered without a check. A record lasts for `keepTokens`, which is
-/// longer, so its expiry is never taken for a flush. No hold outlasts this time either.
+/// How long an epoch is remembered without a check. No hold outlasts this time. An older sidecar
+/// lets a record expire after `keepTokens`, which is longer, so that is never taken for a loss.
 const RETENTION: Duration = Duration::from_mins(90);
 
 /// The policy's ttl, and the latest epoch of each record. The nodes of a Cluster share it, because

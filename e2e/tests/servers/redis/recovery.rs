@@ -28,6 +28,8 @@ use super::fixture::{
 };
 
 mod addresses;
+mod cross_slot;
+mod new_sidecars;
 mod topologies;
 
 const POLICY_TTL: Duration = Duration::from_secs(10);
@@ -260,7 +262,8 @@ async fn a_sidecar_with_a_longer_lease_extends_the_pause() {
     }
 }
 
-/// A new sidecar takes a flushed server for one in its first use. The others can tell.
+/// Without the server's counters, a new sidecar takes a flushed server for one in its first use.
+/// The others can tell.
 #[tokio::test]
 async fn a_flush_that_a_new_sidecar_has_missed_is_found_by_a_renewal_or_an_acquire() {
     for is_renewal in [true, false] {
@@ -270,6 +273,7 @@ async fn a_flush_that_a_new_sidecar_has_missed_is_found_by_a_renewal_or_an_acqui
         let token = holder.expect_granted(&hold).await.token;
 
         flush(&server);
+        server.run::<()>(&["CONFIG", "RESETSTAT"]);
         newcomer.expect_granted(&attempt().with_key("other")).await;
 
         if is_renewal {

@@ -4,13 +4,13 @@ use std::time::Duration;
 
 use pawl_backends::redis::RedisConfig;
 use pawl_e2e::{
-    harness::{AcquireRequestExt as _, BackendHandle, LONG_TTL, assert_extended, wait_for},
+    harness::{AcquireRequestExt as _, BackendHandle, LONG_TTL, assert_extended, ttl, wait_for},
     server::{redis::RedisServer, redis_cluster::RedisClusterSet, sentinel::SentinelSet},
 };
 use pawl_lock::backend::{AcquireRequest, AcquireResponse};
-use tokio::time::Instant;
+use tokio::time::{Instant, sleep};
 
-use super::{crash, expect_long_pause, flush, pause_in};
+use super::{SHORT_TTL, crash, expect_long_pause, flush, pause_in};
 use crate::redis::fixture::{
     HEAD_KEY, attempt, open_backend, open_cluster_backend, sentinel_config,
 };
@@ -127,4 +127,39 @@ async fn a_resharding_that_moves_a_record_causes_no_pause() {
         let findings = running.backend.check().await.unwrap();
         assert!(findings.iter().all(|it| !it.is_fatal), "{findings:?}");
     }
+}
+
+/// On a node that was flushed, a missing record looks like another flush.
+#[tokio::test]
+async fn a_flushed_cluster_pauses_a_new_sidecar_once_and_not_for_a_resharding() {
+    let set = RedisClusterSet::start(NO_FAILOVER);
+    let new_sidecar = || {
+        let config = RedisConfig {
+            ttl: ttl(SHORT_TTL),
+            ..RedisConfig::new("")
+        };
+        open_cluster_backend(config, set.addresses())
+    };
+    let short_attempt_on = |shard| attempt_on(&set, shard).with_ttl(SHORT_TTL);
+
+    set.primaries().iter().for_each(flush);
+    for shard in 0..3 {
+        pause_in(new_sidecar().acquire(&short_attempt_on(shard)).await);
+    }
+    sleep(SHORT_TTL).await;
+
+    for number in (0..6).rev().chain(0..6) {
+        let (from, slot) = set.locate_key(&format!("pawl:{{faults/redis|{number}}}:r"));
+        let to = (from + 1) % 3;
+        set.start_migration(slot, from, to);
+        set.finish_migration(slot, from, to);
+
+        for shard in [from, to] {
+            expect_no_pause(&new_sidecar(), &short_attempt_on(shard)).await;
+        }
+    }
+
+    flush(&set.primaries()[0]);
+    pause_in(new_sidecar().acquire(&short_attempt_on(0)).await);
+    expect_no_pause(&new_sidecar(), &short_attempt_on(1)).await;
 }
