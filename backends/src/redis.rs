@@ -72,6 +72,7 @@ use connection::{
     CallResult, ChannelSubscription, RedisConnection, RedisConnectionManager, RedisEndpoint,
     ServerAddress, ServerKind, SubscriptionEvent,
 };
+pub use recovery::RECOVERY_PAUSE_NOTE;
 use recovery::RecoveryPause;
 use renewals::RenewalBatcher;
 use repeated::RepeatedAttempts;

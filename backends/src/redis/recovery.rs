@@ -67,6 +67,12 @@ const SINGLE_SLOT_MESSAGE: &str = "the Redis Cluster does not let a script read 
                                    hash slot (allow-cross-slot-keys), which the recovery pause \
                                    needs: set recoveryPause: Disabled in the policy";
 
+/// Tells a caller that was refused why the pause is so long, and how a test avoids it.
+pub const RECOVERY_PAUSE_NOTE: &str = "on Redis, that takes the longest ttl in recent use, and at \
+                                       least lease.ttl; for tests, set recoveryPause: Disabled in \
+                                       the policy, or pass --set \
+                                       backend.redis.recoveryPause=Disabled";
+
 /// Keeps the recovery pause of one server. Does nothing if the policy has turned the pause off.
 pub(super) struct RecoveryPause {
     is_enabled: bool,

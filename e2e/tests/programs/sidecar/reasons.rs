@@ -67,7 +67,9 @@ async fn expect_granted(sidecar: &SidecarProcess, body: &str) {
 
 /// Asserts that the backend is in a recovery pause of about one ttl. A caller whose wait ends
 /// during the pause learns how much of it is left, and one that waits longer gets the key.
-async fn expect_recovery_pause(sidecar: &SidecarProcess) {
+///
+/// Returns whether the refusal names the setting that turns the pause off.
+async fn expect_recovery_pause(sidecar: &SidecarProcess) -> bool {
     let first = wait_for("the sidecar to reconnect")
         .until_ok(async || match lock(sidecar, "").await {
             response if response.status != 503 => Ok(response),
@@ -100,6 +102,9 @@ async fn expect_recovery_pause(sidecar: &SidecarProcess) {
 
     wait_for_condition(sidecar, "Connected", "").await;
     assert_eq!(metric(sidecar, "pawl_backend_recovering").await, 0);
+
+    let detail = refused.body["detail"].as_str().unwrap();
+    detail.contains("recoveryPause: Disabled")
 }
 
 /// Waits until `BackendReady` has this reason, and a message that starts with `message`.
@@ -129,7 +134,7 @@ async fn a_postgres_crash_is_a_recovery_pause() {
     assert_eq!(shown, [token.to_string()]);
 
     server.crash_and_restart();
-    expect_recovery_pause(&sidecar).await;
+    assert!(!expect_recovery_pause(&sidecar).await);
 }
 
 #[tokio::test]
@@ -151,14 +156,14 @@ async fn a_redis_crash_is_a_recovery_pause() {
 
     server.kill();
     server.restart();
-    expect_recovery_pause(&sidecar).await;
+    assert!(expect_recovery_pause(&sidecar).await);
 }
 
 #[tokio::test]
 async fn restarted_redlock_nodes_are_a_recovery_pause() {
     let nodes = [(); 3].map(|()| RedisServer::start_new());
     let sidecar = SidecarProcess::start(&redlock_spec(nodes.iter().map(RedisServer::url))).await;
-    expect_recovery_pause(&sidecar).await;
+    assert!(!expect_recovery_pause(&sidecar).await);
 }
 
 #[tokio::test]
