@@ -540,9 +540,18 @@ impl Backend for RedisBackend {
     }
 
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {
-        let mut findings = self.check_server().await?;
-        findings.extend(self.check_permissions().await?);
-        findings.extend(self.check_address().await);
+        let checked = async {
+            let mut findings = self.check_server().await?;
+            findings.extend(self.check_permissions().await?);
+            Ok::<_, BackendError>(findings)
+        };
+        let checked = checked.await;
+
+        // The check may have failed because its server is a former primary.
+        let address_finding = self.check_address().await;
+
+        let mut findings = checked?;
+        findings.extend(address_finding);
         Ok(findings)
     }
 

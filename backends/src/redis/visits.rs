@@ -4,13 +4,16 @@
 //! sidecar. Unlike `run_id`, that needs no `INFO`, and is the same through every proxy. It follows
 //! the data through a failover and a fail-back. Servers that started from the same data differ
 //! after one visit, and a server that cannot grant, such as a replica, refuses the write.
+//!
+//! The open connections then read the new nonce. One that finds another leads to a server that has
+//! left the address, such as a former primary, so the backend reconnects.
 
 use std::{sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
 use pawl_lock::{BackendError, backend::Finding};
 use redis::Cmd;
-use tokio::time::{Instant, timeout};
+use tokio::time::{Instant, timeout_at};
 
 use super::{
     RedisBackend,
@@ -65,13 +68,26 @@ impl AddressVisits {
 
 impl RedisBackend {
     /// Visits the address if that is due. Returns a finding if it leads to independent servers.
+    ///
+    /// Without a main connection, the next dial goes where the address leads anyway.
     pub(super) async fn check_address(&self) -> Option<Finding> {
         let visits = &self.visits;
-        if visits.is_due() {
-            let visit = timeout(VISIT_TIMEOUT, self.visit()).await;
+        if visits.is_due() && self.manager.current().is_some() {
+            let deadline = Instant::now() + VISIT_TIMEOUT;
+            let visit = timeout_at(deadline, self.visit()).await;
             match visit.unwrap_or_else(|_| Err(BackendError::timeout())) {
                 Ok(visit) if visits.detector.record(Instant::now(), visit) => self.reconnect(),
-                Ok(_) => {}
+                // Among independent servers, a move would only lose leases.
+                Ok(_) if visits.detector.is_refusing() => {}
+                Ok(visit) => {
+                    if timeout_at(deadline, self.uses_another_server(visit)).await == Ok(true) {
+                        tracing::info!(
+                            server = %self.manager.endpoint().name(),
+                            "reconnecting, because the address now leads to another Redis server"
+                        );
+                        self.reconnect();
+                    }
+                }
                 Err(error) => {
                     tracing::debug!(%error, "a new connection reached no writable server");
                 }
@@ -96,6 +112,23 @@ impl RedisBackend {
 
         let old_id = redis::from_redis_value(connection.call(&swap).await?).ok();
         Ok(Visit { old_id, new_id })
+    }
+
+    /// Returns whether an open connection leads to another server than the visit has reached. An
+    /// error proves nothing.
+    async fn uses_another_server(&self, visit: Visit) -> bool {
+        let mut read = Cmd::new();
+        read.arg("GET").arg(&self.visits.nonce_key);
+
+        for manager in self.managers() {
+            if let Some(connection) = manager.current()
+                && let Ok(nonce) = connection.call(&read).await
+                && redis::from_redis_value::<u64>(nonce).ok() != Some(visit.new_id)
+            {
+                return true;
+            }
+        }
+        false
     }
 
     /// Discards all connections, so that the next call goes where the address now leads.

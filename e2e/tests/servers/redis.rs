@@ -17,6 +17,7 @@ mod lists;
 pub(crate) mod maintenance;
 mod marks;
 mod memory;
+mod moved_url;
 mod nemesis;
 mod queue_entries;
 mod race;

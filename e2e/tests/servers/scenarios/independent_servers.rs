@@ -24,7 +24,7 @@ const REASON: &str = "IndependentServers";
 /// The interval between the health checks of a sidecar that is in use.
 pub(crate) const CHECK_INTERVAL: Duration = Duration::from_secs(30);
 /// After this time, a check always opens a new connection.
-const VISIT_INTERVAL: Duration = Duration::from_secs(90);
+pub(crate) const VISIT_INTERVAL: Duration = Duration::from_secs(90);
 
 /// Lets `duration` pass at once, for everything that measures time with Tokio.
 pub(crate) async fn skip_time(duration: Duration) {
