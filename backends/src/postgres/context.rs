@@ -11,7 +11,7 @@ use std::{
 
 use parking_lot::Mutex;
 use pawl_lock::{BackendError, HoldId, Instant, Owner, Ttl, name::percent};
-use tokio::sync::watch;
+use tokio::sync::{Notify, watch};
 
 use super::{
     config::PostgresConfig, errors::PostgresError, history::ClusterHistory, own_holds::OwnHolds,
@@ -38,6 +38,8 @@ pub(super) struct BackendContext {
     max_ttl_ms: AtomicU32,
     pub(super) history: ClusterHistory,
     pub(super) independent_servers: IndependentServerDetector,
+    /// For each server in the URL, notified when a dial finds it starting up or shutting down.
+    pub(super) refused_dials: Vec<Notify>,
     /// Whether this process has used the schema.
     pub(super) has_used_schema: AtomicBool,
     /// When the tables that this process last used were created, in microseconds since the Unix
@@ -59,6 +61,7 @@ pub(super) struct BackendContext {
 
 impl BackendContext {
     pub(super) fn new(config: PostgresConfig) -> Self {
+        let servers = config.endpoint.servers();
         let context = Self {
             events: Arc::default(),
             response_timeout: Arc::new(ResponseTimeout::with_max(MAX_RESPONSE_TIMEOUT)),
@@ -66,6 +69,7 @@ impl BackendContext {
             max_ttl_ms: AtomicU32::new(0),
             history: ClusterHistory::default(),
             independent_servers: IndependentServerDetector::new(config.endpoint.to_string()),
+            refused_dials: servers.iter().map(|_| Notify::new()).collect(),
             has_used_schema: AtomicBool::new(false),
             schema_created_us: Mutex::default(),
             session_count: AtomicU64::new(0),

@@ -247,11 +247,7 @@ impl PostgresServer {
             .every(Duration::from_millis(20))
             .with_log(&|| self.log())
             .block_until(|| {
-                let has_exited = self
-                    .lock_process()
-                    .as_ref()
-                    .is_none_or(ChildProcess::has_exited);
-                assert!(!has_exited, "postgres did not start: {}", self.log());
+                assert!(!self.has_exited(), "postgres did not start: {}", self.log());
                 self.try_sql("SELECT").is_ok()
             });
     }

@@ -42,6 +42,7 @@ mod sidecars;
 mod silent_connections;
 mod slow_commits;
 mod slow_server;
+mod smart_shutdown;
 mod snapshots;
 mod split_pool;
 mod standby_waits;

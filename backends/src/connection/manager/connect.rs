@@ -59,6 +59,9 @@ impl<D: Dialer> ManagerInner<D> {
 
     /// Probes the connection that went silent, if there is one, and returns it if it responds.
     async fn revive_slow_connection(&self) -> Option<OpenConnection<D::Connection>> {
+        // One that was discarded since must not stay open for as long as the dials fail.
+        self.slow_connection.lock().take_if(|slow| !slow.is_slow());
+
         let slow = self.slow_connection.lock().clone()?;
         let has_responded = D::probe(&slow).await;
 

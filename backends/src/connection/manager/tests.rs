@@ -147,6 +147,18 @@ async fn overloaded_manager() -> ConnectionManager<FakeCluster> {
 }
 
 #[tokio::test(start_paused = true)]
+async fn a_discarded_slow_connection_is_closed_while_the_dials_fail() {
+    let manager = overloaded_manager().await;
+    manager.dialer().is_down.store(true, Ordering::Relaxed);
+    manager.start_connecting();
+    let slow = Arc::downgrade(&manager.silent().unwrap());
+    slow.upgrade().unwrap().discard();
+
+    assert!(manager.connection().await.is_err());
+    assert!(slow.upgrade().is_none());
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_slow_connection_is_reused_if_it_responds_during_the_dial() {
     let manager = overloaded_manager().await;
     assert_eq!(**manager.connection().await.unwrap(), 0);

@@ -10,12 +10,32 @@ use super::{
     PostgresOptions, PostgresServer, SERVER_TIMEOUT, as_server_user, bin_dir, client_command,
     create_temp_dir, free_port, path_str, run,
 };
-use crate::server::clock::ShiftedClock;
+use crate::server::{ChildProcess, clock::ShiftedClock};
 
 impl PostgresServer {
     /// Shuts the server down cleanly (SIGINT), which terminates all client sessions.
     pub fn stop(&self) {
         self.stop_with(Signal::INT);
+    }
+
+    /// Starts a smart shutdown (SIGTERM), which waits for all client sessions to end. Returns once
+    /// the server refuses new connections.
+    ///
+    /// # Panics
+    /// If the server goes on accepting them.
+    pub fn start_smart_shutdown(&self) {
+        if let Some(process) = &*self.lock_process() {
+            process.signal(Signal::TERM);
+        }
+        wait_for("the server to refuse connections")
+            .within(SERVER_TIMEOUT)
+            .block_until(|| self.try_sql("SELECT").is_err());
+    }
+
+    /// Returns whether the server's main process has ended.
+    pub fn has_exited(&self) -> bool {
+        let process = self.lock_process();
+        process.as_ref().is_none_or(ChildProcess::has_exited)
     }
 
     /// Pauses the WAL writer, so that asynchronous commits are no longer flushed in the background.
