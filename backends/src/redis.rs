@@ -552,6 +552,9 @@ impl Backend for RedisBackend {
 
         let mut findings = checked?;
         findings.extend(address_finding);
+        if let ServerAddress::SentinelPrimary(sentinels) = &self.manager.endpoint().address {
+            findings.extend(sentinels.finding());
+        }
         Ok(findings)
     }
 

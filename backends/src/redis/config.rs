@@ -33,7 +33,7 @@ pub struct RedisConfig {
     /// `noeviction`).
     pub allow_eviction: bool,
     /// Whether to grant nothing after a restart, a failover or a flush, until the holds that the
-    /// server may have lost have expired.
+    /// server may have lost have expired. It also stops calls while most Sentinels are silent.
     pub recovery_pause: bool,
     /// The policy's `lease.ttl`, which is the shortest recovery pause.
     pub ttl: Ttl,
@@ -138,6 +138,7 @@ impl RedisConfig {
             self.tls.as_ref(),
             &sentinel.credentials,
             self.connect_timeout,
+            self.recovery_pause,
         );
 
         Ok(RedisEndpoint {

@@ -16,6 +16,7 @@ pub use invocation::ScriptInvocation;
 pub use manager::RedisConnectionManager;
 pub use sentinel::SentinelClient;
 
+mod contact;
 mod dial;
 mod established;
 mod failover;

@@ -1,6 +1,11 @@
 //! A Redis primary and its replica, monitored by three Sentinels.
 
-use std::{collections::HashMap, path::Path, sync::Arc, time::Duration};
+use std::{
+    collections::HashMap,
+    path::{Path, PathBuf},
+    sync::Arc,
+    time::Duration,
+};
 
 use pawl_fixtures::wait::wait_until;
 use redis::{FromRedisValue, RedisResult};
@@ -14,6 +19,8 @@ use super::{
     redis::{PROGRAM, RedisOptions, RedisServer},
     replication::{ReplicationPair, wait_until_primary},
 };
+
+mod partition;
 
 /// The name under which the Sentinels monitor the primary.
 pub const PRIMARY_NAME: &str = "main";
@@ -64,7 +71,7 @@ pub struct SentinelSet {
     second_replica: Option<RedisServer>,
     sentinels: Vec<SentinelProcess>,
     password: String,
-    _dir: TempDir,
+    dir: TempDir,
 }
 
 struct SentinelProcess {
@@ -126,7 +133,7 @@ impl SentinelSet {
             servers: [primary, replica],
             second_replica,
             password: options.password.unwrap_or_default().to_owned(),
-            _dir: dir,
+            dir,
         };
 
         let debug: Vec<&str> = ["SENTINEL", "DEBUG"]
@@ -201,6 +208,17 @@ impl SentinelSet {
     /// The process of the Sentinel at `index`.
     pub fn sentinel(&self, index: usize) -> &ChildProcess {
         &self.sentinels[index].process
+    }
+
+    /// Starts the Sentinel at `index` again after it was killed, and waits until it responds.
+    ///
+    /// # Panics
+    /// If it fails to start.
+    pub fn restart_sentinel(&mut self, index: usize) {
+        self.sentinels[index].process = launch_sentinel(self.dir.path(), index);
+        wait_until("the Sentinel responds", || {
+            self.primary_state(index).is_ok()
+        });
     }
 
     /// Forces a failover of the healthy primary, and waits until the replica has been promoted. The
@@ -357,15 +375,24 @@ impl SentinelProcess {
         }
         lines.extend(options.directives.iter().cloned());
 
-        let config = dir.join(format!("sentinel-{index}.conf"));
+        let config = config_path(dir, index);
         std::fs::write(&config, lines.join("\n") + "\n").expect("the directory is writable");
 
-        let log = dir.join(format!("log-{index}"));
-        let arguments = [config.as_os_str(), "--sentinel".as_ref()];
         Self {
             port,
             tls_port,
-            process: ChildProcess::start(*PROGRAM, arguments, &[], None, &log),
+            process: launch_sentinel(dir, index),
         }
     }
+}
+
+fn config_path(dir: &Path, index: usize) -> PathBuf {
+    dir.join(format!("sentinel-{index}.conf"))
+}
+
+fn launch_sentinel(dir: &Path, index: usize) -> ChildProcess {
+    let config = config_path(dir, index);
+    let log = dir.join(format!("log-{index}"));
+    let arguments = [config.as_os_str(), "--sentinel".as_ref()];
+    ChildProcess::start(*PROGRAM, arguments, &[], None, &log)
 }

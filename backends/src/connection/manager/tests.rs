@@ -13,6 +13,8 @@ struct FakeCluster {
     is_down: AtomicBool,
     /// Whether a dial takes much longer than a probe. Otherwise it is faster.
     is_overloaded: AtomicBool,
+    /// All connections with a lower number are outdated.
+    first_valid: AtomicU32,
 }
 
 impl Dialer for FakeCluster {
@@ -34,6 +36,10 @@ impl Dialer for FakeCluster {
             return Err(error(ErrorCategory::Connection, CallOutcome::Unknown));
         }
         Ok(number)
+    }
+
+    fn is_outdated(&self, number: &u32) -> bool {
+        *number < self.first_valid.load(Ordering::Relaxed)
     }
 
     async fn probe(_: &OpenConnection<u32>) -> bool {
@@ -144,6 +150,18 @@ async fn overloaded_manager() -> ConnectionManager<FakeCluster> {
     connection.track_response(slow_response).await;
     assert!(connection.is_slow());
     manager
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_connection_that_is_outdated_during_its_revival_is_not_reused() {
+    let manager = overloaded_manager().await;
+    let outdate = async {
+        sleep(Duration::from_millis(1)).await;
+        manager.dialer().first_valid.store(1, Ordering::Relaxed);
+    };
+
+    let (connection, ()) = tokio::join!(manager.connection(), outdate);
+    assert_ne!(**connection.unwrap(), 0);
 }
 
 #[tokio::test(start_paused = true)]

@@ -380,6 +380,7 @@ where
         initial_uptime: server.uptime,
         server_info: ArcSwap::from_pointee(server),
         receives_hints,
+        contact_period: None,
         checked_record: ArcSwapOption::empty(),
         wait_batcher: Batcher::serial(usize::MAX),
         uploads: Mutex::default(),

@@ -10,7 +10,7 @@ use redis::{
 };
 use tokio::{task::JoinSet, time::Instant};
 
-use super::{ScriptInvocation, ServerInfo};
+use super::{ScriptInvocation, ServerInfo, contact::ContactPeriod};
 use crate::{
     batcher::{self, Batcher},
     connection::manager::OpenConnection,
@@ -37,6 +37,8 @@ pub struct RedisSocket {
     pub(super) server_name: String,
     pub(super) server_info: ArcSwap<ServerInfo>,
     pub(super) receives_hints: bool,
+    /// The period in which the Sentinels named this server, if their silence ends its use.
+    pub(super) contact_period: Option<ContactPeriod>,
     /// The server's uptime when the connection was established.
     pub(super) initial_uptime: Duration,
     /// What the last check of the recovery record has found on this connection.

@@ -57,7 +57,7 @@ impl SentinelClient {
         &self,
         managers: &[&RedisConnectionManager],
     ) -> Result<bool, RedisBackendError> {
-        let found = self.find_primary().await?;
+        let found = self.find_primary_in_background().await?;
         let primary = found.address.name();
 
         // A silent connection would be put back into use if its server responds again.

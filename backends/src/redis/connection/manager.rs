@@ -139,6 +139,13 @@ impl Dialer for RedisDialer {
         Ok(socket)
     }
 
+    fn is_outdated(&self, socket: &RedisSocket) -> bool {
+        let ServerAddress::SentinelPrimary(sentinels) = &self.endpoint.address else {
+            return false;
+        };
+        sentinels.contact_period() != socket.contact_period
+    }
+
     async fn probe(connection: &RedisConnection) -> bool {
         connection.call(Cmd::new().arg("TIME")).await.is_ok()
     }
@@ -166,11 +173,12 @@ async fn connect_to_primary(
     subscription: Option<&ChannelSubscription>,
     closed: &CancellationToken,
 ) -> Result<RedisSocket, RedisBackendError> {
+    let found = sentinels.find_primary().await?;
     let endpoint = RedisEndpoint {
-        address: sentinels.find_primary().await?.address,
+        address: found.address,
         ..endpoint.clone()
     };
-    let connection = tokio::select! {
+    let mut connection = tokio::select! {
         connection = connect(&endpoint, subscription, closed) => connection?,
         () = wait_until_replaced(sentinels, &endpoint.address) => {
             let message = format!("the Sentinels have replaced the primary {}", endpoint.name());
@@ -192,6 +200,7 @@ async fn connect_to_primary(
         ));
     }
 
+    connection.contact_period = found.contact_period;
     Ok(connection)
 }
 

@@ -10,13 +10,17 @@
 //! Sentinels, so that a failover is noticed even while the old primary still responds. One would
 //! not do: the Sentinel that leads a failover announces it only after it has moved all replicas.
 //!
+//! Those subscriptions also ping each Sentinel, because the primary is used only while the sidecar
+//! is in [contact](super::contact) with enough of them.
+//!
 //! Source: <https://redis.io/docs/latest/develop/reference/sentinel-clients/>.
 
 use std::{fmt, sync::Arc, time::Duration};
 
-use futures::{StreamExt as _, future::join_all, stream::FuturesUnordered};
+use futures::{FutureExt as _, StreamExt as _, future::join_all, stream::FuturesUnordered};
 use parking_lot::Mutex;
-use pawl_lock::backend::{CallOutcome, ErrorCategory, status_reasons};
+use pawl_kit::clock::Clock;
+use pawl_lock::backend::{CallOutcome, ErrorCategory, Finding, status_reasons};
 use rand::RngExt as _;
 use redis::{Cmd, RedisError, Value};
 use tokio::{
@@ -27,7 +31,9 @@ use tokio_util::sync::CancellationToken;
 
 use super::{
     ChannelSubscription, CredentialsSource, RedisEndpoint, RedisSocket, ServerAddress, ServerKind,
-    TlsSource, dial::connect,
+    TlsSource,
+    contact::{ContactPeriod, MIN_SENTINELS, SentinelContact},
+    dial::connect,
 };
 use crate::redis::errors::RedisBackendError;
 
@@ -35,8 +41,10 @@ use crate::redis::errors::RedisBackendError;
 const GRACE_PERIOD: Duration = Duration::from_millis(200);
 /// How long one Sentinel may take to respond. Also the average pause before resubscribing.
 pub(super) const SENTINEL_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long one Sentinel may take in the background, so that a slow one does not count as silent.
+const SLOW_SENTINEL_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often each Sentinel is pinged.
-const PING_INTERVAL: Duration = Duration::from_secs(5);
+const PING_INTERVAL: Duration = Duration::from_secs(1);
 /// How long an older epoch must persist to count as a reset. Sentinels that merely lag catch up
 /// sooner, because they exchange their configuration every 2 s.
 const RESET_DELAY: Duration = Duration::from_secs(5);
@@ -49,6 +57,9 @@ pub struct SentinelClient {
     name: String,
     nodes: Vec<RedisEndpoint>,
     history: Mutex<EpochHistory>,
+    /// `None` if the primary is used however many Sentinels are silent.
+    contact: Option<Mutex<SentinelContact>>,
+    clock: Clock,
 }
 
 /// What earlier look-ups have found.
@@ -67,22 +78,37 @@ struct PrimaryReport {
     epoch: u64,
 }
 
+/// What the Sentinels have responded to one look-up.
+struct LookupResponses {
+    reports: Vec<PrimaryReport>,
+    /// The error that is most useful to an administrator.
+    best_error: Option<RedisBackendError>,
+    /// The indexes of the Sentinels that sent a report or an error.
+    responders: Vec<usize>,
+}
+
 /// The result of a look-up.
 pub(super) struct FoundPrimary {
     pub(super) address: ServerAddress,
     /// Whether every Sentinel reported this address.
     pub(super) is_unanimous: bool,
+    /// See [`SentinelClient::contact_period`].
+    pub(super) contact_period: Option<ContactPeriod>,
 }
 
 impl SentinelClient {
-    /// Creates a client for the Sentinels at `nodes`, which know the primary as `name`.
+    /// Creates a client for the Sentinels at `nodes`, which know the primary as `name`. With
+    /// `requires_contact` and three or more of them, no primary is used while most are silent.
     pub fn new(
         name: String,
         nodes: Vec<ServerAddress>,
         tls: Option<&TlsSource>,
         credentials: &CredentialsSource,
         connect_timeout: Duration,
+        requires_contact: bool,
     ) -> Self {
+        let contact = (requires_contact && nodes.len() >= MIN_SENTINELS)
+            .then(|| Mutex::new(SentinelContact::new(nodes.len())));
         let nodes = nodes.into_iter().map(|address| RedisEndpoint {
             address,
             database: 0,
@@ -96,6 +122,8 @@ impl SentinelClient {
             name,
             nodes: nodes.collect(),
             history: Mutex::default(),
+            contact,
+            clock: Clock::system(),
         }
     }
 
@@ -104,20 +132,111 @@ impl SentinelClient {
         &self.name
     }
 
+    /// Returns the current period of contact. That is `None` while most Sentinels are silent, and
+    /// always if no contact is required.
+    pub(super) fn contact_period(&self) -> Option<ContactPeriod> {
+        self.contact.as_ref()?.lock().period(self.clock.now())
+    }
+
+    /// Returns a warning if some Sentinels are silent, but not enough to stop locks.
+    pub fn finding(&self) -> Option<Finding> {
+        let is_settled = self.contact.as_ref()?.lock().is_settled(self.clock.now());
+        let silence = self.describe_silence().filter(|_| is_settled)?;
+        Some(Finding::warning(status_reasons::NODES_DOWN, silence))
+    }
+
+    /// Names the Sentinels that are silent, if there are any.
+    fn describe_silence(&self) -> Option<String> {
+        let contact = self.contact.as_ref()?.lock();
+        let silent = contact.silent(self.clock.now());
+        let names: Vec<_> = silent.map(|index| self.nodes[index].name()).collect();
+
+        (!names.is_empty()).then(|| {
+            format!(
+                "{} of {} Sentinels are not responding ({}): locks stop while most of them are \
+                 silent, because those could replace the primary unnoticed",
+                names.len(),
+                self.nodes.len(),
+                names.join(", ")
+            )
+        })
+    }
+
     /// Looks up the address of the current primary. Cancel safe.
     ///
     /// # Errors
-    /// Fails if no Sentinel responds, if none knows the primary's name, or if those that respond
-    /// have missed a failover that was already seen.
+    /// Fails if too few Sentinels respond, if none knows the primary's name, or if those that
+    /// respond have missed a failover that was already seen.
     pub(super) async fn find_primary(&self) -> Result<FoundPrimary, RedisBackendError> {
-        let mut queries: FuturesUnordered<_> =
-            self.nodes.iter().map(|node| self.query(node)).collect();
-        let mut give_up_at = Instant::now() + SENTINEL_TIMEOUT + GRACE_PERIOD;
+        self.look_up(SENTINEL_TIMEOUT).await
+    }
+
+    /// Like [`Self::find_primary`], but waits for slow Sentinels if the contact depends on them.
+    pub(super) async fn find_primary_in_background(
+        &self,
+    ) -> Result<FoundPrimary, RedisBackendError> {
+        if self.contact.is_some() && self.contact_period().is_none() {
+            return self.look_up(SLOW_SENTINEL_TIMEOUT).await;
+        }
+        self.find_primary().await
+    }
+
+    async fn look_up(&self, query_timeout: Duration) -> Result<FoundPrimary, RedisBackendError> {
+        let sent_at = self.clock.now();
+        let LookupResponses {
+            reports,
+            best_error,
+            responders,
+        } = self.query_all(query_timeout).await;
+
+        let chosen = self
+            .history
+            .lock()
+            .choose_primary(&reports, self.nodes.len(), Instant::now());
+        let contact_period = match &self.contact {
+            Some(contact) => {
+                contact
+                    .lock()
+                    .record_lookup(&responders, sent_at, self.clock.now());
+                let period = self.contact_period();
+                Some(period.ok_or_else(|| self.silence_error(best_error.as_ref()))?)
+            }
+            None => None,
+        };
+
+        let Some(primary) = chosen else {
+            return Err(match best_error {
+                Some(best_error) if reports.is_empty() => best_error,
+                _ if reports.is_empty() => self.lookup_error("no Sentinel responded"),
+                _ => self
+                    .lookup_error("the Sentinels that responded have not seen the latest failover"),
+            });
+        };
+
+        let agrees = |report: &&PrimaryReport| report.address.name() == primary.address.name();
+        Ok(FoundPrimary {
+            address: primary.address.clone(),
+            is_unanimous: reports.iter().filter(agrees).count() == self.nodes.len(),
+            contact_period,
+        })
+    }
+
+    async fn query_all(&self, query_timeout: Duration) -> LookupResponses {
+        let nodes = self.nodes.iter().enumerate();
+        let mut queries: FuturesUnordered<_> = nodes
+            .map(|(index, node)| self.query(node, query_timeout).map(move |it| (index, it)))
+            .collect();
+        let mut give_up_at = Instant::now() + query_timeout + GRACE_PERIOD;
         let mut reports = Vec::new();
+        let mut responders = Vec::new();
         let mut best_error = None;
 
         // A majority is not enough, because at first only one Sentinel knows of a failover.
-        while let Ok(Some(result)) = timeout_at(give_up_at, queries.next()).await {
+        while let Ok(Some((index, result))) = timeout_at(give_up_at, queries.next()).await {
+            if is_response(&result) {
+                responders.push(index);
+            }
+
             match result {
                 Ok(primary) => {
                     reports.push(primary);
@@ -138,24 +257,19 @@ impl SentinelClient {
             }
         }
 
-        let chosen = self
-            .history
-            .lock()
-            .choose_primary(&reports, self.nodes.len(), Instant::now());
-        let Some(primary) = chosen else {
-            return Err(match best_error {
-                Some(best_error) if reports.is_empty() => best_error,
-                _ if reports.is_empty() => self.lookup_error("no Sentinel responded"),
-                _ => self
-                    .lookup_error("the Sentinels that responded have not seen the latest failover"),
-            });
-        };
+        LookupResponses {
+            reports,
+            best_error,
+            responders,
+        }
+    }
 
-        let agrees = |report: &&PrimaryReport| report.address.name() == primary.address.name();
-        Ok(FoundPrimary {
-            address: primary.address.clone(),
-            is_unanimous: reports.iter().filter(agrees).count() == self.nodes.len(),
-        })
+    fn silence_error(&self, cause: Option<&RedisBackendError>) -> RedisBackendError {
+        let silence = self.describe_silence().unwrap_or_default();
+        let cause = cause.map_or_default(|cause| format!("; {}", cause.message));
+        let message = format!("{silence}{cause}");
+        RedisBackendError::new(ErrorCategory::Connection, CallOutcome::NotApplied, message)
+            .with_reason(status_reasons::QUORUM_LOST)
     }
 
     fn lookup_error(&self, problem: &str) -> RedisBackendError {
@@ -167,7 +281,11 @@ impl SentinelClient {
     }
 
     /// Queries one Sentinel, over a temporary connection.
-    async fn query(&self, node: &RedisEndpoint) -> Result<PrimaryReport, RedisBackendError> {
+    async fn query(
+        &self,
+        node: &RedisEndpoint,
+        query_timeout: Duration,
+    ) -> Result<PrimaryReport, RedisBackendError> {
         let request = async {
             let connection = connect(node, None, &CancellationToken::new()).await?;
 
@@ -180,15 +298,13 @@ impl SentinelClient {
             let responses = connection.pipeline(&pipeline).await;
             responses.map_err(|error| self.classify_error(node, &error))
         };
-        let responses = timeout(SENTINEL_TIMEOUT, request)
-            .await
-            .unwrap_or_else(|_| {
-                Err(RedisBackendError::new(
-                    ErrorCategory::Connection,
-                    CallOutcome::NotApplied,
-                    format!("the Sentinel {} is not responding", node.name()),
-                ))
-            })?;
+        let responses = timeout(query_timeout, request).await.unwrap_or_else(|_| {
+            Err(RedisBackendError::new(
+                ErrorCategory::Connection,
+                CallOutcome::NotApplied,
+                format!("the Sentinel {} is not responding", node.name()),
+            ))
+        })?;
 
         parse_primary(&responses).ok_or_else(|| {
             RedisBackendError::new(
@@ -233,7 +349,7 @@ impl SentinelClient {
     }
 
     /// Stays subscribed to the failover announcements of all Sentinels, and notifies `announced` of
-    /// each. Never returns.
+    /// each, and whenever else a look-up is due. Never returns.
     pub(super) async fn subscribe(&self, announced: &Arc<Notify>) {
         let notify = Arc::clone(announced);
         let subscription = ChannelSubscription {
@@ -241,8 +357,53 @@ impl SentinelClient {
             notify: Arc::new(move |_| notify.notify_one()),
         };
 
-        let nodes = self.nodes.iter();
-        join_all(nodes.map(|node| stay_subscribed(node, &subscription, announced))).await;
+        let indexes = 0..self.nodes.len();
+        join_all(indexes.map(|index| self.stay_subscribed(index, &subscription, announced))).await;
+    }
+
+    async fn stay_subscribed(
+        &self,
+        index: usize,
+        subscription: &ChannelSubscription,
+        announced: &Notify,
+    ) {
+        loop {
+            let closed = CancellationToken::new();
+            let dial = Box::pin(connect(&self.nodes[index], Some(subscription), &closed));
+            if let Some(Ok(connection)) = self.track_contact(index, dial, announced).await {
+                // A failover may have been announced while there was no subscription.
+                announced.notify_one();
+
+                while timeout(PING_INTERVAL, closed.cancelled()).await.is_err() {
+                    let response = self.track_contact(index, ping(&connection), announced);
+                    if response.await.is_none() {
+                        break;
+                    }
+                }
+            }
+
+            let pause = SENTINEL_TIMEOUT.mul_f64(rand::rng().random_range(0.5..1.5));
+            sleep(pause).await;
+        }
+    }
+
+    /// Runs a request to one Sentinel, and records its response. Returns `None` if there is none.
+    async fn track_contact<T>(
+        &self,
+        index: usize,
+        request: impl Future<Output = Result<T, RedisBackendError>>,
+        lookup_due: &Notify,
+    ) -> Option<Result<T, RedisBackendError>> {
+        let sent_at = self.clock.now();
+        let result = timeout(SLOW_SENTINEL_TIMEOUT, request).await;
+        let response = result.ok().filter(is_response)?;
+
+        if let Some(contact) = &self.contact
+            && contact.lock().record_ping(index, sent_at, self.clock.now())
+        {
+            lookup_due.notify_one();
+        }
+        Some(response)
     }
 }
 
@@ -252,38 +413,14 @@ impl fmt::Debug for SentinelClient {
     }
 }
 
-async fn stay_subscribed(
-    node: &RedisEndpoint,
-    subscription: &ChannelSubscription,
-    announced: &Notify,
-) {
-    loop {
-        let closed = CancellationToken::new();
-        let dial = timeout(SENTINEL_TIMEOUT, connect(node, Some(subscription), &closed));
-        if let Ok(Ok(connection)) = dial.await {
-            // A failover may have been announced while there was no subscription.
-            announced.notify_one();
-            wait_until_broken(&connection, &closed).await;
-        }
-
-        let pause = SENTINEL_TIMEOUT.mul_f64(rand::rng().random_range(0.5..1.5));
-        sleep(pause).await;
-    }
+/// Returns whether a Sentinel has responded at all, if only to refuse the login or the command.
+fn is_response<T>(result: &Result<T, RedisBackendError>) -> bool {
+    !matches!(result, Err(error) if error.category == ErrorCategory::Connection)
 }
 
-/// Waits until a connection closes or stops responding to pings.
-async fn wait_until_broken(connection: &RedisSocket, closed: &CancellationToken) {
-    let mut ping = Cmd::new();
-    ping.arg("PING");
-
-    while timeout(PING_INTERVAL, closed.cancelled()).await.is_err() {
-        if timeout(SENTINEL_TIMEOUT, connection.round_trip(&ping))
-            .await
-            .is_err()
-        {
-            return;
-        }
-    }
+async fn ping(connection: &RedisSocket) -> Result<Value, RedisBackendError> {
+    let response = connection.round_trip(Cmd::new().arg("PING")).await;
+    response.map_err(|error| RedisBackendError::from_call(&error))
 }
 
 impl EpochHistory {

@@ -380,6 +380,24 @@ async fn sentinel_rolling_restart() {
     report.assert_gaps_within(Duration::from_secs(5) + RECOVERY_PAUSE);
 }
 
+/// Each Sentinel is down for long enough to count as silent, and the next one stops as soon as it
+/// is back.
+#[tokio::test]
+async fn sentinel_rolling_restart_of_the_sentinels() {
+    let mut set = start_production_sentinels();
+    let scenario = Maintenance::start(&sentinel_spec(&set)).await;
+
+    for index in 0..3 {
+        set.sentinel(index).kill();
+        sleep(Duration::from_secs(6)).await;
+        set.restart_sentinel(index);
+    }
+
+    let report = scenario.finish("sentinel: restart the Sentinels").await;
+    assert_unnoticed(&report);
+    report.assert_no_refusals();
+}
+
 #[tokio::test]
 async fn sentinel_lost_replica() {
     let set = start_production_sentinels();

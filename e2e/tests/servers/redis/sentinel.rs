@@ -28,6 +28,8 @@ use super::fixture::{
     sentinel_spec, start_production_sentinels, start_server,
 };
 
+mod majority;
+
 /// A failure detection timeout that no test reaches, so that only a forced failover happens.
 const LONG_DOWN_AFTER: Duration = Duration::from_mins(1);
 
