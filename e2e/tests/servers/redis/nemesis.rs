@@ -8,8 +8,9 @@ use pawl_e2e::{
     },
 };
 
-use crate::scenarios::nemesis::history_directory;
+use crate::scenarios::nemesis::{history_directory, round_seeds};
 
+mod cut_off_primary;
 mod killed_connections;
 
 nemesis_test!(redis_keeps_its_guarantees: Redis);
@@ -21,6 +22,15 @@ nemesis_test!(
     #[ignore = "runs rounds of faults for minutes"]
     cluster_keeps_its_guarantees: Cluster
 );
+
+/// `make nemesis BACKEND=sentinel` selects this by the start of its name.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "runs rounds of faults for a minute"]
+async fn sentinel_keeps_its_guarantees_if_the_primary_is_cut_off() {
+    for seed in round_seeds("cut-off", cut_off_primary::ROUND_COUNT) {
+        cut_off_primary::run_round(seed).await;
+    }
+}
 
 /// Shows that the history checker can fail. If the resource does not compare fencing tokens, late
 /// holders overwrite newer values, and the checker must detect that.

@@ -235,6 +235,18 @@ async fn wait_for_grants_after(workload: &SteadyWorkload, after: u64) {
         .await;
 }
 
+/// Waits until each key has been granted after the time `after`.
+pub(crate) async fn wait_for_grants(workload: &SteadyWorkload, keys: &[&str], after: u64) {
+    wait_for("a grant of each key")
+        .every(Duration::from_millis(200))
+        .until(async || {
+            let history = workload.history();
+            keys.iter()
+                .all(|key| grants(&history, key).any(|grant| grant.at > after))
+        })
+        .await;
+}
+
 fn is_refusal(entry: &HistoryEntry) -> bool {
     matches!(entry.event, HistoryEvent::Refused { .. })
 }

@@ -27,7 +27,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use crate::{
     postgres::fixture::{MODES, declare_lossless, spec},
     scenarios::{
-        maintenance::{grants, violations_except_losses},
+        maintenance::{grants, violations_except_losses, wait_for_grants},
         nemesis::history_directory,
     },
 };
@@ -208,18 +208,6 @@ async fn inject_faults(proxies: &[&TcpProxy], duration: Duration, rng: &mut StdR
         sleep(FAULT_INTERVAL.saturating_sub(length)).await;
     }
     sleep_until(end).await;
-}
-
-/// Waits until each key has been granted after the time `after`.
-async fn wait_for_grants(workload: &SteadyWorkload, keys: &[&str], after: u64) {
-    wait_for("a grant of each key")
-        .every(Duration::from_millis(200))
-        .until(async || {
-            let history = workload.history();
-            keys.iter()
-                .all(|key| grants(&history, key).any(|grant| grant.at > after))
-        })
-        .await;
 }
 
 /// Runs one round on new servers, and panics if it breaks a guarantee.
