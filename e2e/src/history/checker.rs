@@ -28,11 +28,8 @@ use intervals::{KeyRequest, LeaseInterval, lease_intervals};
 /// The guarantees that a history is checked for. Each level includes the previous ones.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum GuaranteeLevel {
-    /// Every key can be acquired again after the faults, and no resource accepts a lower token
-    /// after a higher one. Nothing more is guaranteed while an `Efficiency` policy moves to another
-    /// backend or key prefix.
-    Liveness,
-    /// Tokens also increase, except for those of a hold whose loss its sidecar has yet to notice.
+    /// Every key can be acquired again after the faults, and no resource accepts a stale write.
+    /// Tokens increase, except for those of a hold whose loss its sidecar has yet to notice.
     /// Nothing more is guaranteed if the servers lose data, and no recovery pause follows.
     Tokens,
     /// Leases also never overlap. The servers may lose leases and marks, but then pause grants.
@@ -75,7 +72,7 @@ pub fn find_violations(history: &[HistoryEntry], level: GuaranteeLevel) -> Vec<V
         })
         .collect();
 
-    let mut violations = check_resources(history, level);
+    let mut violations = check_resources(history);
     violations.extend(history.iter().filter_map(as_violation));
 
     let intervals = lease_intervals(history);
@@ -87,9 +84,7 @@ pub fn find_violations(history: &[HistoryEntry], level: GuaranteeLevel) -> Vec<V
         by_key.entry(interval.key).or_default().push(interval);
     }
     for (key, intervals) in &by_key {
-        if level >= GuaranteeLevel::Tokens {
-            violations.extend(check_tokens(history, key, intervals));
-        }
+        violations.extend(check_tokens(history, key, intervals));
         if level >= GuaranteeLevel::OneHolder {
             violations.extend(check_exclusion(history, key, intervals));
         }
@@ -226,7 +221,7 @@ fn is_from_lost_hold(
 
 /// Checks that no resource applied a write with a stale token, or one that was based on a stale
 /// read.
-fn check_resources(history: &[HistoryEntry], level: GuaranteeLevel) -> Vec<Violation> {
+fn check_resources(history: &[HistoryEntry]) -> Vec<Violation> {
     let mut violations = Vec::new();
     // For each key, the token and the value of the last applied write.
     let mut resources: BTreeMap<&str, (u64, i64)> = BTreeMap::new();
@@ -246,10 +241,7 @@ fn check_resources(history: &[HistoryEntry], level: GuaranteeLevel) -> Vec<Viola
                     tokens: (*last_token, *token),
                 });
             }
-            // While a policy moves, its two places can issue the same token in one millisecond. No
-            // resource can tell those holders apart.
-            let may_share_token = level == GuaranteeLevel::Liveness && token == last_token;
-            if value_read != current && !may_share_token {
+            if value_read != current {
                 violations.push(Violation::LostUpdate {
                     key: key.clone(),
                     values: (*current, *value_read),

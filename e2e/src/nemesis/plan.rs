@@ -123,6 +123,7 @@ pub enum Fault {
     /// The policies are removed and then restored.
     RemovePolicy,
     /// The policies' `keys.prefix` is changed on one sidecar after another, and then restored.
+    /// Each must refuse that.
     MovePolicy,
 }
 
@@ -172,7 +173,7 @@ impl RoundPlan {
     }
 
     /// Generates a round with a single fault that is allowed to break some guarantees: the servers
-    /// lose data, or an `Efficiency` policy moves. Returns `None` if the backend has no such fault.
+    /// lose data. Returns `None` if the backend has no such fault for this seed.
     pub fn lossy(backend: BackendSetup, seed: u64) -> Option<Self> {
         // A Redlock node cannot tell a flush, and another version may not pause on Redis.
         let after_loss = if backend == BackendSetup::Redlock || other_checkout().is_some() {
@@ -185,9 +186,6 @@ impl RoundPlan {
             (BackendSetup::Redis | BackendSetup::Redlock, 0) => (after_loss, Fault::WipeAllServers),
             (BackendSetup::Redis | BackendSetup::Redlock, 2) => {
                 (after_loss, Fault::FlushAllServers)
-            }
-            (BackendSetup::Redis | BackendSetup::Redlock, _) => {
-                (GuaranteeLevel::Liveness, Fault::MovePolicy)
             }
             (BackendSetup::Sentinel | BackendSetup::Cluster, _) => (after_loss, Fault::LoseWrites),
             _ => return None,

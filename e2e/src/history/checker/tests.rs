@@ -332,11 +332,7 @@ fn a_stuck_key_is_rejected_at_every_level() {
     let last_error = "held".to_owned();
     let history = [entry(1, 1, HistoryEvent::Stuck { key, last_error })];
 
-    for level in [
-        GuaranteeLevel::Liveness,
-        GuaranteeLevel::Tokens,
-        GuaranteeLevel::Exclusion,
-    ] {
+    for level in [GuaranteeLevel::Tokens, GuaranteeLevel::Exclusion] {
         assert_eq!(find_violations(&history, level).len(), 1);
     }
 }
