@@ -1,18 +1,18 @@
-# Changes of a policy. The API server accepts all of them. A sidecar without an operator refuses those that move the keys while the purpose is Correctness.
+# Changes of a policy. The API server accepts all of them. A sidecar without an operator refuses those that move the keys.
 #
 # name     what is tried
 # base     the policy of policies/ that it starts from
 # from     fields that are set before, by path; null takes the field away
 # to       fields that the change sets in addition
-# field    the field that the refusal names; left out where the change is taken
+# field    a field that moves the keys; left out where the change is no move
 
 # --- another backend ---
 - {name: another backend, base: postgres, from: {spec.purpose: Correctness}, to: {spec.backend.postgres: null, spec.backend.etcd: {endpoints: ["http://etcd"]}}, field: spec.backend}
 - {name: to Leases, base: etcd, from: {spec.purpose: Correctness}, to: {spec.backend.etcd: null, spec.backend.kubernetes: {}}, field: spec.backend}
 - {name: to Correctness and another backend at once, base: redis, from: {}, to: {spec.purpose: Correctness, spec.backend.redis: null, spec.backend.kubernetes: {}}, field: spec.backend}
 - {name: to Efficiency and another backend at once, base: kubernetes, from: {spec.purpose: Correctness}, to: {spec.purpose: Efficiency, spec.backend.kubernetes: null, spec.backend.memory: {}}, field: spec.backend}
-- {name: another backend for Efficiency, base: redis, from: {spec.purpose: Efficiency}, to: {spec.backend.redis: null, spec.backend.memory: {}}}
-- {name: another server for Efficiency, base: redis, from: {spec.purpose: Efficiency}, to: {spec.backend.redis.url: "redis://other:6379", spec.keys.prefix: x}}
+- {name: another backend for Efficiency, base: redis, from: {spec.purpose: Efficiency}, to: {spec.backend.redis: null, spec.backend.memory: {}}, field: spec.backend}
+- {name: another server for Efficiency, base: redis, from: {spec.purpose: Efficiency}, to: {spec.backend.redis.url: "redis://other:6379", spec.keys.prefix: x}, field: spec.backend}
 
 # --- postgres ---
 - {name: another host, base: postgres, from: {spec.purpose: Correctness}, to: {spec.backend.postgres.url: "postgres://other:5432/app"}, field: spec.backend}

@@ -45,7 +45,7 @@ struct UpdateCase {
     from: BTreeMap<String, Value>,
     /// The fields that the update sets.
     to: BTreeMap<String, Value>,
-    /// The field that the violation names, or `None` if the update is allowed.
+    /// A field that moves the keys, or `None` if the update is no move.
     field: Option<String>,
 }
 
@@ -279,7 +279,7 @@ fn old_and_new_documents(case: &UpdateCase) -> (Value, Value) {
 }
 
 #[test]
-fn a_sidecar_without_an_operator_refuses_the_updates_that_move_a_correctness_policy() {
+fn an_update_is_a_move_only_if_the_keys_get_another_location() {
     let cases: Vec<UpdateCase> = read_yaml(&testdata("changes.yaml"));
 
     for case in cases {
@@ -290,14 +290,8 @@ fn a_sidecar_without_an_operator_refuses_the_updates_that_move_a_correctness_pol
                 .spec
                 .storage_location()
         };
-        let violations = location(&old).change_violations(&location(&new));
-
-        let fields: Vec<_> = violations
-            .iter()
-            .map(|violation| violation.path.as_str())
-            .collect();
-        let expected: Vec<_> = case.field.as_deref().into_iter().collect();
-        assert_eq!(fields, expected, "{}", case.name);
+        let is_move = location(&old).is_moved_by(&location(&new));
+        assert_eq!(is_move, case.field.is_some(), "{}", case.name);
     }
 }
 

@@ -48,7 +48,7 @@ pub use key_info::{
 pub use lease_id::LeaseId;
 pub use lease_info::{KeyGrant, LeaseEvent, LeaseEvents, LeaseInfo};
 pub use operations::{
-    apply_policy::{ApplyResult, SWITCH_TIMEOUT},
+    apply_policy::{ApplyResult, WITHDRAWAL_TIMEOUT},
     handle::{AttachGuard, WaiterHandle},
     list_keys::{HeldKey, HeldKeys},
     owner_liveness::ConnectionGuard,

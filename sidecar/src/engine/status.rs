@@ -320,7 +320,6 @@ const fn phase_name(phase: &PolicyPhase) -> &'static str {
     match phase {
         PolicyPhase::Serving(_) => "Serving",
         PolicyPhase::Refused(_) => "Refused",
-        PolicyPhase::Switching { .. } => "Switching",
         PolicyPhase::Removed { .. } => "Removed",
     }
 }
@@ -339,11 +338,6 @@ fn accepted_condition(
             format!("still serving the previous version: {}", file_error.message),
         ),
         (PolicyPhase::Serving(_), None) => ("True", reasons::VALID, String::new()),
-        (PolicyPhase::Switching { .. }, None) => (
-            "True",
-            reasons::DRAINING,
-            "the backend changed: waiting for the leases on the old backend to end".to_owned(),
-        ),
         (PolicyPhase::Removed { .. }, None) => (
             "True",
             reasons::DRAINING,
@@ -362,7 +356,7 @@ fn accepted_condition(
 fn backend_ready_condition(phase: &PolicyPhase, health: &BackendHealth) -> StatusCondition {
     let (status, reason, message) = match phase {
         PolicyPhase::Refused(OpenError { reason, message }) => ("False", *reason, message.clone()),
-        PolicyPhase::Serving(_) | PolicyPhase::Switching { .. } | PolicyPhase::Removed { .. } => (
+        PolicyPhase::Serving(_) | PolicyPhase::Removed { .. } => (
             match health.is_ready() {
                 Some(true) => "True",
                 Some(false) => "False",

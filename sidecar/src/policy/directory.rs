@@ -10,8 +10,7 @@ use std::{
 };
 
 use pawl_crds::{
-    LockPolicy, MAX_DOCUMENT_BYTES, PolicyParseError, StorageLocation, conditions::reasons,
-    names::RESTARTED_FILE,
+    LockPolicy, MAX_DOCUMENT_BYTES, PolicyParseError, conditions::reasons, names::RESTARTED_FILE,
 };
 use pawl_kit::clock::WallTime;
 use pawl_kit::text;
@@ -56,8 +55,6 @@ pub struct InvalidFile {
 pub struct LoadedPolicy {
     /// The policy, converted for the engine.
     pub settings: PolicySettings,
-    /// The server and the scope in which the policy's keys are stored.
-    pub location: StorageLocation,
     /// Whether the operator has delivered the file. It does so only once a move is safe.
     pub is_from_operator: bool,
 }
@@ -204,7 +201,6 @@ impl LoadedPolicy {
         };
         Ok(Self {
             settings: settings(policy, origin)?,
-            location: policy.spec.storage_location(),
             is_from_operator: is_from_operator(policy),
         })
     }

@@ -110,8 +110,8 @@ impl EngineState {
                 TimerKind::SlotTick(id) => self.slots.push_tick(id),
                 TimerKind::ResumeRelease(id) => self.resume_release(now, id),
                 TimerKind::RenewAcquiredKeys(waiter) => self.renew_acquired_keys(now, waiter),
-                TimerKind::BackendSwitchTimeout(policy) => {
-                    self.handle_backend_switch_timeout(now, &policy);
+                TimerKind::WithdrawalTimeout(policy) => {
+                    self.handle_withdrawal_timeout(now, &policy);
                 }
                 TimerKind::DrainGraceExpired => self.shut_down_slots(now),
                 TimerKind::DrainReleaseTimeout => self.lifecycle = EngineLifecycle::Stopped,

@@ -16,8 +16,8 @@ pub(crate) enum TimerKind {
     ResumeRelease(SlotId),
     /// Renew the keys that a multi-key waiter has acquired so far.
     RenewAcquiredKeys(WaiterId),
-    /// Revoke the leases that remain on the old backend of a policy.
-    BackendSwitchTimeout(PolicyName),
+    /// Revoke the leases that a withdrawn policy still has.
+    WithdrawalTimeout(PolicyName),
     /// End the leases that remain after the grace period of the drain.
     DrainGraceExpired,
     /// Stop waiting for the backends to confirm releases, and finish the drain.

@@ -5,7 +5,7 @@ use std::time::Duration;
 use pawl_lock::{LossReason, lease::LockMode};
 
 use super::harness::{key, poll_once, run_tasks, settings, wait_secs, with_harness};
-use crate::engine::{AcquireOptions, ApplyResult, EngineError, SWITCH_TIMEOUT};
+use crate::engine::{AcquireOptions, ApplyResult, EngineError, WITHDRAWAL_TIMEOUT};
 
 const MEMORY_SPEC: &str = "{backend: {memory: {}}}";
 
@@ -130,34 +130,33 @@ fn a_new_ttl_applies_without_waiting_for_active_leases() {
 }
 
 #[test]
-fn a_new_backend_is_used_after_the_old_one_has_drained() {
+fn a_policy_gets_to_another_location_only_after_it_has_drained() {
     with_harness(MEMORY_SPEC, async |harness| {
+        let apply_move = || harness.apply_policies(vec![settings("p", OTHER_BACKEND_SPEC)]);
+        let policy = harness.policy();
         let held = harness.grant("a");
         let mut waiter = harness.begin_acquire("a", wait_secs(9)).unwrap();
+        assert!(matches!(apply_move()[..], [ApplyResult::KeptPrevious(_)]));
 
-        assert_eq!(
-            harness.apply_policies(vec![settings("p", OTHER_BACKEND_SPEC)]),
-            [ApplyResult::Switching]
-        );
-
+        harness.withdraw();
         assert!(matches!(
             poll_once(&mut waiter),
             Some(Err(EngineError::PolicyDraining { .. }))
         ));
         assert!(matches!(
-            harness.begin_acquire("b", AcquireOptions::default()),
+            harness
+                .engine
+                .begin_acquire(&policy, key("b"), AcquireOptions::default()),
             Err(EngineError::PolicyDraining { .. })
         ));
-        assert_eq!(harness.status()["policies"][0]["state"], "Switching");
 
         harness.advance_secs(20).await;
-        assert!(harness.engine.get_lease(&held.lease_id).is_ok());
+        assert!(matches!(apply_move()[..], [ApplyResult::KeptPrevious(_)]));
         assert_eq!(harness.holder_count("a").await, 1);
 
         harness.release(&held.lease_id).await.unwrap();
         run_tasks().await;
-        assert_eq!(harness.holder_count("a").await, 0);
-        assert_eq!(harness.status()["policies"][0]["state"], "Serving");
+        assert_eq!(apply_move(), [ApplyResult::Serving]);
 
         harness.grant("a");
         assert_eq!(
@@ -173,13 +172,13 @@ fn a_new_backend_is_used_after_the_old_one_has_drained() {
 }
 
 #[test]
-fn leases_on_the_old_backend_are_revoked_after_the_switch_timeout() {
+fn the_leases_of_a_withdrawn_policy_are_revoked_after_the_timeout() {
     with_harness(MEMORY_SPEC, async |harness| {
         let held = harness.grant("a");
-        harness.apply_policies(vec![settings("p", OTHER_BACKEND_SPEC)]);
+        harness.withdraw();
 
         harness
-            .advance(SWITCH_TIMEOUT.saturating_sub(Duration::from_secs(1)))
+            .advance(WITHDRAWAL_TIMEOUT.saturating_sub(Duration::from_secs(1)))
             .await;
         assert!(harness.engine.get_lease(&held.lease_id).is_ok());
 
@@ -204,48 +203,21 @@ fn leases_on_the_old_backend_are_revoked_after_the_switch_timeout() {
         );
         harness.advance_secs(9).await;
         assert_eq!(harness.holder_count("a").await, 0);
-        harness.grant("a");
     });
 }
 
 #[test]
-fn a_reverted_backend_switch_has_no_effect() {
-    with_harness(MEMORY_SPEC, async |harness| {
-        let held = harness.grant("a");
-        harness.apply_policies(vec![settings("p", OTHER_BACKEND_SPEC)]);
-        assert_eq!(
-            harness.apply_policies(vec![settings("p", MEMORY_SPEC)]),
-            [ApplyResult::Serving]
-        );
-
-        harness
-            .advance(SWITCH_TIMEOUT + Duration::from_secs(1))
-            .await;
-        assert!(harness.engine.get_lease(&held.lease_id).is_ok());
-        harness.grant("b");
-        assert_eq!(harness.holder_count("b").await, 1);
-    });
-}
-
-#[test]
-fn an_open_error_refuses_a_new_policy_and_keeps_an_existing_one() {
+fn an_open_error_refuses_a_new_policy_and_no_other() {
     const ZOOKEEPER_SPEC: &str = "{backend: {zookeeper: {servers: [\"zk:2181\"]}}}";
     with_harness(MEMORY_SPEC, async |harness| {
         let applied = harness.apply_policies(vec![
-            settings("p", ZOOKEEPER_SPEC),
+            settings("p", MEMORY_SPEC),
             settings("q", ZOOKEEPER_SPEC),
         ]);
-        let [
-            ApplyResult::KeptPrevious(kept),
-            ApplyResult::Refused(refused),
-        ] = &applied[..]
-        else {
+        let [ApplyResult::Serving, ApplyResult::Refused(refused)] = &applied[..] else {
             panic!("{applied:?}");
         };
-        assert_eq!(
-            (kept.reason, refused.reason),
-            ("SecretMissing", "SecretMissing")
-        );
+        assert_eq!(refused.reason, "SecretMissing");
 
         harness.grant("a");
         let q = harness.engine.find_policy("q").unwrap();
@@ -280,16 +252,16 @@ fn an_open_error_refuses_a_new_policy_and_keeps_an_existing_one() {
 }
 
 #[test]
-fn the_switch_timeout_restarts_after_a_reverted_switch() {
+fn the_timeout_restarts_after_a_withdrawal_that_was_undone() {
     with_harness(MEMORY_SPEC, async |harness| {
         let held = harness.grant("a");
-        harness.apply_policies(vec![settings("p", OTHER_BACKEND_SPEC)]);
+        harness.withdraw();
         harness.advance_secs(30).await;
 
         harness.apply_policies(vec![settings("p", MEMORY_SPEC)]);
-        harness.apply_policies(vec![settings("p", OTHER_BACKEND_SPEC)]);
+        harness.withdraw();
 
-        // The timeout of the first switch would have expired by now, but not that of the second.
+        // The timeout of the first withdrawal would have expired by now, but not that of the second.
         harness.advance_secs(40).await;
         assert!(harness.engine.get_lease(&held.lease_id).is_ok());
 

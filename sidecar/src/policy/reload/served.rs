@@ -3,21 +3,21 @@
 //!
 //! - The operator withdraws a policy before it moves it. A sidecar that has missed the withdrawal
 //!   is the last one at the old location, so it leaves that location and then follows.
-//! - Without an operator, other sidecars read the same change at a different time. A `Correctness`
-//!   policy therefore does not move while it may still have leases.
+//! - Without an operator, other sidecars read the same change at a different time. A policy
+//!   therefore moves only if its file is removed first, and once its leases have ended.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use pawl_crds::{Purpose, conditions::reasons};
+use pawl_crds::conditions::reasons;
 use pawl_lock::PolicyName;
 
 use super::LoadedPolicy;
 use crate::engine::{ApplyResult, PolicyFileError};
 
 /// Tells the user of a sidecar without an operator how to move a policy safely.
-const STANDALONE_HINT: &str = "without an operator, remove the policy file, wait until no sidecar \
-    lists the policy in /status, wait for the largest lease.maxTtl that it has had, and then \
-    add it back";
+const STANDALONE_HINT: &str = "to move it without an operator, remove the policy file on every \
+    machine, wait until no sidecar lists the policy in /status, wait for the largest lease.maxTtl \
+    that it has had, and then write the new file";
 
 /// The version of each policy that the engine last accepted.
 #[derive(Debug, Default)]
@@ -109,7 +109,7 @@ impl ServedPolicies {
 
         for (name, policy) in selected {
             match applied.get(&name) {
-                Some(ApplyResult::Serving | ApplyResult::Switching) => {
+                Some(ApplyResult::Serving) => {
                     let is_removed = false;
                     self.policies
                         .insert(name, ServedPolicy { policy, is_removed });
@@ -124,34 +124,25 @@ impl ServedPolicies {
 
 /// Returns the reason and the message of what keeps `next` from replacing `last` now, if anything.
 fn obstacle(last: &LoadedPolicy, next: &LoadedPolicy) -> Option<(&'static str, String)> {
+    let (old, new) = (&last.settings.backend, &next.settings.backend);
+    if old.has_same_location(new) {
+        return None;
+    }
     if next.is_from_operator {
         let message = "the policy has moved, and leases at its old location have not expired yet";
-        let (old, new) = (&last.settings.backend, &next.settings.backend);
-        let is_move = !old.has_same_location(new);
-        return is_move.then(|| (reasons::HELD_BACK, message.to_owned()));
+        return Some((reasons::HELD_BACK, message.to_owned()));
     }
 
-    let violations = move_violations(last, next);
-    let message = format!("{}; {STANDALONE_HINT}", violations.join("; "));
-    (!violations.is_empty()).then_some((reasons::BACKEND_MOVED, message))
-}
-
-/// Returns the reasons why `next` must not replace `last` without an operator. The list is empty if
-/// the change is allowed.
-fn move_violations(last: &LoadedPolicy, next: &LoadedPolicy) -> Vec<String> {
-    let violations = last.location.change_violations(&next.location);
-    let mut messages: Vec<_> = violations.iter().map(ToString::to_string).collect();
-
-    let is_correctness = [last, next]
-        .iter()
-        .any(|policy| policy.location.purpose == Purpose::Correctness);
-    // The API server does not allow a namespace to change, but a file can be edited freely.
-    if is_correctness && last.settings.namespace != next.settings.namespace {
-        messages.push(
-            "metadata.namespace: cannot be changed with purpose Correctness, because keys are \
-             scoped by namespace"
-                .to_owned(),
-        );
-    }
-    messages
+    let field = if old.namespace != new.namespace {
+        "metadata.namespace"
+    } else if old.scope != new.scope {
+        "spec.keys.prefix"
+    } else {
+        "spec.backend"
+    };
+    let message = format!(
+        "{field}: the change moves the policy's locks, and sidecars read it at different times, so \
+         a key could have two holders; {STANDALONE_HINT}"
+    );
+    Some((reasons::BACKEND_MOVED, message))
 }

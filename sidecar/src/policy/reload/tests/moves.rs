@@ -3,7 +3,7 @@
 use pawl_lock::LossReason;
 
 use super::*;
-use crate::engine::{EngineError, LeaseId, SWITCH_TIMEOUT};
+use crate::engine::{EngineError, LeaseId, WITHDRAWAL_TIMEOUT};
 
 const WITHDRAWAL: &str =
     "apiVersion: pawl.dev/v1alpha1\nkind: Withdrawal\nmetadata: {name: p, generation: 2}\n";
@@ -110,7 +110,9 @@ fn a_withdrawn_policy_is_listed_until_its_revoked_leases_have_expired() {
             assert_eq!(holder.sidecar.reloads("error"), 0);
 
             let margin = Duration::from_secs(2);
-            holder.advance(SWITCH_TIMEOUT.saturating_sub(margin)).await;
+            holder
+                .advance(WITHDRAWAL_TIMEOUT.saturating_sub(margin))
+                .await;
             let lease = holder.sidecar.engine.get_lease(&holder.lease).unwrap();
             let left = lease
                 .deadline
@@ -136,7 +138,7 @@ fn a_withdrawal_that_is_undone_revokes_nothing() {
             .mount("p.yaml", &delivered(3, "Efficiency", "a"))
             .await;
 
-        holder.advance(2 * SWITCH_TIMEOUT).await;
+        holder.advance(2 * WITHDRAWAL_TIMEOUT).await;
         assert_eq!((holder.loss(), holder.refusal()), (None, None));
     });
 }
@@ -168,7 +170,7 @@ fn edits_that_keep_the_location_id_revoke_nothing() {
                 holder.mount("p.yaml", &file).await;
             }
 
-            holder.advance(2 * SWITCH_TIMEOUT).await;
+            holder.advance(2 * WITHDRAWAL_TIMEOUT).await;
             assert_eq!((holder.loss(), holder.refusal()), (None, None));
             assert_eq!(holder.sidecar.served(), [("p".to_owned(), 3)]);
 
@@ -200,12 +202,12 @@ fn deleting_a_withdrawn_policy_lets_its_leases_finish() {
         holder.mount("p.withdrawn.yaml", WITHDRAWAL).await;
         fs::remove_file(holder.sidecar.dir.path().join("p.withdrawn.yaml")).unwrap();
 
-        holder.advance(2 * SWITCH_TIMEOUT).await;
+        holder.advance(2 * WITHDRAWAL_TIMEOUT).await;
         assert_eq!(holder.loss(), None);
 
         // Creating the policy at the new location starts the move again.
         holder.mount("p.withdrawn.yaml", WITHDRAWAL).await;
-        holder.advance(SWITCH_TIMEOUT).await;
+        holder.advance(WITHDRAWAL_TIMEOUT).await;
         assert_eq!(holder.loss(), Some(LossReason::PolicyRemoved));
     });
 }
