@@ -130,6 +130,6 @@ mod recorder {
         recording.values = server.dump().await;
 
         recording.save::<PostgresServer>();
-        fs::write(recording.sample_path(GUARD_SAMPLE), guard).unwrap();
+        recording.save_sample(GUARD_SAMPLE, &guard);
     }
 }

@@ -78,7 +78,15 @@ pub(crate) fn start_servers_for<const N: usize>(
 }
 
 mod essential {
-    use super::*;
+    use std::time::Duration;
+
+    use pawl_e2e::harness::AcquireRequestExt as _;
+    use pawl_lock::backend::BusyReason;
+
+    use super::{
+        super::fixture::{RECOVERY_KEY, attempt},
+        *,
+    };
     use crate::scenarios::recordings::{RELEASED_KEY, assert_opens_whole};
 
     #[tokio::test]
@@ -91,6 +99,42 @@ mod essential {
             recording.values.remove(&head).unwrap();
 
             assert_opens_whole(&server, &recording).await;
+        }
+    }
+
+    /// The record has noted a ttl of one minute, and the backend's policy has a shorter one.
+    #[tokio::test]
+    async fn a_released_recovery_record_keeps_its_epoch_and_sets_the_pause_of_a_restart() {
+        let recordings = Recording::read_all::<RedisServer>();
+        let recordings =
+            Vec::from_iter(recordings.filter(|it| it.values.contains_key(RECOVERY_KEY)));
+        assert!(!recordings.is_empty());
+
+        for recording in recordings {
+            let clock = ShiftedClock::new();
+            clock.set_offset(recording.clock_offset_secs());
+            let server = RedisServer::start(RedisOptions {
+                is_new: true,
+                environment: clock.environment(),
+                ..RedisOptions::default()
+            });
+            let short_attempt = || attempt().with_ttl(Duration::from_secs(10));
+
+            server.load(&recording.values).await;
+            let busy = server.open_backend().expect_busy(&short_attempt()).await;
+            assert_eq!(busy.reason, BusyReason::Recovering);
+            assert!(busy.retry_in > Some(Duration::from_secs(30)), "{busy:?}");
+
+            // With this server's run_id, which the backend has just stored, there was no restart.
+            let stored = || server.run::<String>(&["GET", RECOVERY_KEY]);
+            let field = |record: &str, index| record.split(' ').nth(index).unwrap().to_owned();
+            let (epoch, run_id) = (1, 3);
+            let recorded = recording.values[RECOVERY_KEY]["string"].as_str().unwrap();
+            let adopted = recorded.replace(&field(recorded, run_id), &field(&stored(), run_id));
+            let _: String = server.run(&["SET", RECOVERY_KEY, &adopted]);
+
+            server.open_backend().expect_granted(&short_attempt()).await;
+            assert_eq!(field(&stored(), epoch), field(recorded, epoch));
         }
     }
 }

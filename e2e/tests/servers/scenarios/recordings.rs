@@ -8,19 +8,24 @@
 use std::{collections::BTreeMap, ffi::OsString, time::Duration};
 
 use pawl_backends::Scope;
-use pawl_e2e::harness::{
-    AcquireRequestExt as _, BackendHandle, LONG_TTL, acquire_request, assert_extended,
-    done_request, key,
+use pawl_e2e::{
+    harness::{
+        AcquireRequestExt as _, BackendHandle, LONG_TTL, acquire_request, assert_extended,
+        done_request, expect_response, key, owner,
+    },
+    samples::FLOOR,
 };
 use pawl_lock::{
     BackendToken, FencingToken, Namespace, PolicyName,
-    backend::AcquireRequest,
+    backend::{AcquireRequest, BusyReason},
+    breaks::BreakMessage,
     lease::{LockMode, QueueOrder},
+    token::TOKENS_PER_BLOCK,
 };
 use serde_json::Value;
 
-use self::recording::RecordedLease;
 pub(crate) use self::recording::Recording;
+use self::recording::{RecordedLease, RecordedNote};
 
 pub(crate) mod recorder;
 mod recording;
@@ -29,6 +34,8 @@ mod recording;
 pub(crate) const EXCLUSIVE_KEY: &str = "orders/42";
 /// A key with shared leases of two sidecars, whose tokens are ahead of the clock.
 const SHARED_KEY: &str = "catalog";
+/// A key whose lease was broken, and whose token is ahead of the clock.
+const BROKEN_KEY: &str = "hung";
 /// A key with a mark. Most servers have to encode its name.
 const MARKED_KEY: &str = "reports/Zürich {100%}|daily";
 /// A released key.
@@ -38,11 +45,13 @@ const AHEAD_KEY: &str = "ahead";
 
 /// The occurrences of the mark, oldest first.
 const OCCURRENCES: [&str; 3] = ["monday", "tuesday", "wednesday"];
+/// The occurrence that ran after those, and was then forgotten.
+const FORGOTTEN: &str = "holiday";
 /// The owner of their runs.
 const RUNNER: &str = "cron@zürich";
 
-/// How many fencing tokens each hold of a recorded version may hand out.
-const TOKENS_PER_HOLD: u64 = 1024;
+/// The reason of each request to break a lease, with the separators of the stored formats.
+const BREAK_REASON: &str = "100% stuck; since \u{bd} h";
 
 /// The raw contents of a server, by name.
 pub(crate) type RawValues = BTreeMap<String, Value>;
@@ -81,8 +90,8 @@ pub(crate) trait RecordedServer {
     }
 }
 
-/// Loads a recording into a fresh server, and asserts that its leases, its waiter, its mark and its
-/// tokens are all still in force. Leaves all keys free.
+/// Loads a recording into a fresh server, and asserts that its leases, its waiter, its break notes,
+/// its mark and its tokens are all still in force. Leaves all keys free.
 pub(crate) async fn assert_opens_whole<S: RecordedServer>(server: &S, recording: &Recording) {
     server.load(&recording.values).await;
     let scene = LoadedScene {
@@ -90,6 +99,8 @@ pub(crate) async fn assert_opens_whole<S: RecordedServer>(server: &S, recording:
         sidecar: server.open_backend(),
         order: S::ORDER,
     };
+    // Postgres reports hosts only to a sidecar that has one.
+    scene.sidecar.backend.set_host(&owner("web-3"));
 
     scene.assert_leases_and_waiter_are_seen().await;
     // A backend that looked for a heartbeat under another name would have written a placeholder.
@@ -97,6 +108,7 @@ pub(crate) async fn assert_opens_whole<S: RecordedServer>(server: &S, recording:
         heartbeat_names(&server.dump().await),
         heartbeat_names(&recording.values)
     );
+    scene.assert_break_notes_are_read().await;
     scene.renew_and_release_leases().await;
     scene.assert_tokens_increase().await;
     scene.assert_mark_is_whole().await;
@@ -106,6 +118,11 @@ pub(crate) async fn assert_opens_whole<S: RecordedServer>(server: &S, recording:
 fn heartbeat_names(values: &RawValues) -> Vec<&String> {
     let is_heartbeat = |name: &&String| values[*name].to_string().contains("beats");
     values.keys().filter(is_heartbeat).collect()
+}
+
+/// Returns the token of the hold that has granted `token`, as one of its first 32 leases.
+fn hold_token(token: u64) -> BackendToken {
+    BackendToken::starting_at(token - token % u64::from(TOKENS_PER_BLOCK)).unwrap()
 }
 
 /// The current backend on a server that has a recording's values.
@@ -126,17 +143,47 @@ impl LoadedScene<'_> {
             let (hold, token) = self.hold_of(lease);
             let holders = self.sidecar.inspect(&hold.key).await.holders;
             let holder = holders.iter().find(|holder| holder.owner == hold.owner);
+            let holder = holder.unwrap_or_else(|| panic!("{} is not in {holders:?}", hold.owner));
+            let host = lease.host.as_deref().map(owner);
             assert_eq!(
-                holder.map(|holder| (holder.mode, holder.token)),
-                Some((hold.mode, Some(token))),
-                "the lease of {} is not among {holders:?}",
-                hold.owner
+                (holder.mode, holder.token, &holder.host),
+                (hold.mode, Some(token), &host)
+            );
+            assert_eq!(
+                holder.reason == BusyReason::Reserved,
+                lease.note == Some(RecordedNote::Broken),
+                "{holder:?}"
             );
             self.sidecar.expect_busy(&self.attempt(&lease.key)).await;
         }
 
         let reader = self.attempt(EXCLUSIVE_KEY).with_mode(LockMode::Shared);
         self.sidecar.expect_busy(&reader).await;
+    }
+
+    async fn assert_break_notes_are_read(&self) {
+        for lease in &self.recording.leases {
+            let (hold, token) = self.hold_of(lease);
+            let call = self.sidecar.backend.read_breaks(&hold.key);
+            let holds = expect_response("read_breaks", call).await;
+            let stored = holds.into_iter().find(|it| it.id == Some(hold.hold));
+
+            let kind = stored.unwrap().note.map(|note| match &note.message {
+                BreakMessage::Request { reason } => {
+                    assert_eq!((note.token, &**reason), (token.first(), BREAK_REASON));
+                    RecordedNote::Unanswered
+                }
+                BreakMessage::NotFound { .. } => {
+                    assert!(note.lists(token.first()), "{note:?}");
+                    RecordedNote::Listed
+                }
+                BreakMessage::Broken(broken) => {
+                    assert_eq!((note.token, &broken.owner), (token.first(), &hold.owner));
+                    RecordedNote::Broken
+                }
+            });
+            assert_eq!(kind, lease.note, "{}", lease.owner);
+        }
     }
 
     async fn renew_and_release_leases(&self) {
@@ -161,10 +208,15 @@ impl LoadedScene<'_> {
             let token = self.sidecar.expect_granted(&next).await.token;
             self.sidecar.expect_released(&next, token).await;
 
-            let end_of_last_hold = (last_token / TOKENS_PER_HOLD + 1) * TOKENS_PER_HOLD - 1;
-            let highest = FencingToken::try_new(end_of_last_hold).unwrap();
-            let first = token.fencing_token(0).unwrap();
-            assert!(first > highest, "{name}: {first} is not above {highest}");
+            let last = hold_token(*last_token);
+            assert!(
+                token > last && !last.contains(token.first()),
+                "{name}: {token} follows {last}"
+            );
+            // A backend that missed the block would count the whole millisecond as used.
+            if last.block() > 0 && last.millis() >= FLOOR {
+                assert_eq!(token.millis(), last.millis(), "{name}");
+            }
         }
     }
 
@@ -176,7 +228,13 @@ impl LoadedScene<'_> {
 
         let newest = mark.last_success;
         let token = FencingToken::try_new(self.recording.last_tokens[MARKED_KEY]).unwrap();
-        assert_eq!(Some(&newest.occurrence.as_str()), OCCURRENCES.last());
+        let last_run = if self.recording.has_forgotten {
+            FORGOTTEN
+        } else {
+            OCCURRENCES[2]
+        };
+        assert_eq!(newest.occurrence.as_str(), last_run);
+        assert!(!self.sidecar.is_done(&run.key, FORGOTTEN).await);
         assert_eq!((newest.owner.as_str(), newest.token), (RUNNER, token));
         let since_start = Duration::from_millis(newest.at_ms.abs_diff(self.recording.started_ms));
         assert!(since_start < Duration::from_mins(10), "{newest:?}");
@@ -190,6 +248,7 @@ impl LoadedScene<'_> {
         for name in OCCURRENCES.into_iter().chain(["thursday"]) {
             assert!(self.sidecar.is_done(&run.key, name).await, "{name}");
         }
+        assert!(!self.sidecar.is_done(&run.key, FORGOTTEN).await);
     }
 
     /// Builds an exclusive try-lock.
@@ -208,7 +267,6 @@ impl LoadedScene<'_> {
             hold.mode = LockMode::Shared;
         }
 
-        let token = BackendToken::try_new(lease.fencing_token / TOKENS_PER_HOLD).unwrap();
-        (hold, token)
+        (hold, hold_token(lease.fencing_token))
     }
 }

@@ -3,7 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
-    fs,
+    env, fs,
     process::Command,
     time::Duration,
 };
@@ -24,9 +24,13 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{
-    AHEAD_KEY, EXCLUSIVE_KEY, MARKED_KEY, OCCURRENCES, RELEASED_KEY, RUNNER, RecordedLease,
-    RecordedServer, Recording, SHARED_KEY, TOKENS_PER_HOLD,
+    AHEAD_KEY, BREAK_REASON, BROKEN_KEY, EXCLUSIVE_KEY, FORGOTTEN, MARKED_KEY, OCCURRENCES,
+    RELEASED_KEY, RUNNER, RecordedLease, RecordedNote, RecordedServer, Recording, SHARED_KEY,
+    hold_token,
 };
+
+/// The hosts of the two sidecars. The first has the separators of the stored formats.
+const HOSTS: [&str; 2] = ["web;1=100%", "web-2"];
 
 /// Runs the other checkout's `pawl`, and returns its output.
 pub(crate) fn run_other_pawl(arguments: &[&str]) -> String {
@@ -38,50 +42,71 @@ pub(crate) fn run_other_pawl(arguments: &[&str]) -> String {
 
 /// Plays the scene on a fresh server, and kills its sidecars while their leases are running.
 pub(crate) async fn record<S: RecordedServer>(server: &S) -> Recording {
-    let version = other_minor_version();
+    let version = env::var("PAWL_SAMPLES").expect("PAWL_SAMPLES names the new directory");
     let started_ms = Clock::system().wall().unix_millis();
     let mut scene = Scene::new(server);
     scene.use_each_key().await;
-    scene.move_token_ahead(AHEAD_KEY).await;
-    scene.move_token_ahead(SHARED_KEY).await;
-
-    let first = scene.start_sidecar().await;
-    let second = scene.start_sidecar().await;
-    scene.run(&first, AHEAD_KEY, &[]);
-    for occurrence in OCCURRENCES {
-        scene.run(&first, MARKED_KEY, &["--once-for", occurrence]);
+    for key in [AHEAD_KEY, SHARED_KEY, BROKEN_KEY] {
+        scene.move_token_ahead(key).await;
     }
 
+    let first = scene.start_sidecar(HOSTS[0]).await;
+    let second = scene.start_sidecar(HOSTS[1]).await;
+    scene.run(&first, AHEAD_KEY, &[]);
+    for occurrence in OCCURRENCES.into_iter().chain([FORGOTTEN]) {
+        scene.run(&first, MARKED_KEY, &["--once-for", occurrence]);
+    }
+    let url = first.url();
+    run_other_pawl(&[
+        "forget",
+        "--sidecar",
+        &url,
+        MARKED_KEY,
+        "--occurrence",
+        FORGOTTEN,
+    ]);
+
     let leases = [
-        (&first, SHARED_KEY, "reader-1", "shared"),
-        (&second, SHARED_KEY, "reader-2", "shared"),
-        (&first, EXCLUSIVE_KEY, "writer", "exclusive"),
+        (&first, HOSTS[0], SHARED_KEY, "reader-1", "shared"),
+        (&second, HOSTS[1], SHARED_KEY, "reader-2", "shared"),
+        (&first, HOSTS[0], EXCLUSIVE_KEY, "writer", "exclusive"),
+        (&first, HOSTS[0], BROKEN_KEY, "sleeper", "exclusive"),
     ];
     let mut grants = Vec::new();
-    for (sidecar, key, owner, mode) in leases {
-        grants.push((sidecar, scene.acquire(sidecar, key, owner, mode).await));
+    for (sidecar, host, key, owner, mode) in leases {
+        grants.push((
+            sidecar,
+            scene.acquire(sidecar, host, key, owner, mode).await,
+        ));
     }
     let (_request, waiter) = scene.start_waiter(&second).await;
     for (sidecar, grant) in grants {
         wait_for_renewal(sidecar, &grant).await;
     }
 
-    second.kill();
+    scene
+        .request_break(&second, "reader-1", RecordedNote::Listed)
+        .await;
+    scene
+        .request_break(&second, "sleeper", RecordedNote::Broken)
+        .await;
+    // The hold of a broken lease becomes vacant with a call of its own.
+    tokio::time::sleep(Duration::from_secs(2)).await;
     first.kill();
+    scene
+        .request_break(&second, "writer", RecordedNote::Unanswered)
+        .await;
+    second.kill();
+
     Recording {
         version,
         started_ms,
         leases: scene.leases,
         waiter,
         last_tokens: scene.last_tokens,
+        has_forgotten: true,
         values: server.dump().await,
     }
-}
-
-fn other_minor_version() -> String {
-    let output = run_other_pawl(&["--version"]);
-    let version = output.split_whitespace().nth(1).unwrap();
-    version.split('.').take(2).collect::<Vec<_>>().join(".")
 }
 
 /// Waits for a lease's first renewal, which attaches its hold to a heartbeat.
@@ -137,18 +162,24 @@ impl<'a, S: RecordedServer> Scene<'a, S> {
     }
 
     /// Starts a sidecar, and waits until it reaches the server.
-    async fn start_sidecar(&self) -> SidecarProcess {
+    async fn start_sidecar(&self, host: &str) -> SidecarProcess {
         let environment = self.server.environment();
         let policies = self.policies.path();
-        let sidecar = SidecarProcess::start_other_version(&environment, "pod", policies).await;
+        let sidecar = SidecarProcess::start_other_version(&environment, host, policies).await;
         retry_until_status(&sidecar, ("GET", &lock_path(RELEASED_KEY), ""), 200).await;
         sidecar
     }
 
     /// Locks each key once, and waits until all of them are released at the server.
     async fn use_each_key(&mut self) {
-        let sidecar = self.start_sidecar().await;
-        for key in [EXCLUSIVE_KEY, SHARED_KEY, RELEASED_KEY, AHEAD_KEY] {
+        let sidecar = self.start_sidecar(HOSTS[0]).await;
+        for key in [
+            EXCLUSIVE_KEY,
+            SHARED_KEY,
+            RELEASED_KEY,
+            AHEAD_KEY,
+            BROKEN_KEY,
+        ] {
             self.run(&sidecar, key, &[]);
         }
 
@@ -161,7 +192,7 @@ impl<'a, S: RecordedServer> Scene<'a, S> {
     /// Replaces the stored token of a free key with one that is decades ahead of the clock.
     /// The key's next grant rewrites that value.
     async fn move_token_ahead(&self, key: &str) {
-        let token = (self.last_tokens[key] / TOKENS_PER_HOLD).to_string();
+        let token = hold_token(self.last_tokens[key]).millis().to_string();
         let mut values = self.server.dump().await;
         values.retain(|name, value| format!("{name} {value}").contains(key));
 
@@ -184,6 +215,7 @@ impl<'a, S: RecordedServer> Scene<'a, S> {
     async fn acquire(
         &mut self,
         sidecar: &SidecarProcess,
+        host: &str,
         key: &str,
         owner: &str,
         mode: &str,
@@ -202,8 +234,36 @@ impl<'a, S: RecordedServer> Scene<'a, S> {
             is_shared: mode == "shared",
             hold,
             fencing_token,
+            host: Some(host.to_owned()),
+            note: None,
         });
         response.body
+    }
+
+    /// Requests a break of the lease of `owner`, and waits until the server has that note.
+    async fn request_break(&mut self, sidecar: &SidecarProcess, owner: &str, note: RecordedNote) {
+        let lease = self.leases.iter_mut().find(|lease| lease.owner == owner);
+        let lease = lease.unwrap();
+        lease.note = Some(note);
+
+        let (token, stored_word) = match note {
+            RecordedNote::Unanswered => (lease.fencing_token, "stuck"),
+            RecordedNote::Listed => (1, "notFound"),
+            RecordedNote::Broken => (lease.fencing_token, "freeInMs"),
+        };
+        let path = format!("/v1/breaks/-/{}", lease.key);
+        let body = json!({"fencingToken": token, "reason": BREAK_REASON}).to_string();
+        let _request = send_request(sidecar.api, "POST", &path, &body);
+
+        wait_for(stored_word)
+            .within(Duration::from_mins(1))
+            .every(Duration::from_millis(200))
+            .until(async || {
+                json!(self.server.dump().await)
+                    .to_string()
+                    .contains(stored_word)
+            })
+            .await;
     }
 
     /// Starts waiting for [`EXCLUSIVE_KEY`]. Returns the request, and the id of its queue entry.

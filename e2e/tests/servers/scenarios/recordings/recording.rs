@@ -1,6 +1,11 @@
 //! The file of a recording, and the two ways in which a test makes up for its age.
 
-use std::{collections::BTreeMap, fs, path::PathBuf};
+use std::{
+    collections::BTreeMap,
+    fs::{self, File},
+    io::Write as _,
+    path::PathBuf,
+};
 
 use pawl_e2e::{chart::repo_root, samples::read_samples};
 use pawl_kit::clock::Clock;
@@ -14,7 +19,7 @@ const DAY_MS: i64 = 86_400_000;
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct Recording {
-    /// The minor version, which names the directory.
+    /// The name of the directory in `e2e/samples`.
     pub(super) version: String,
     /// When the scene began, in milliseconds since the Unix epoch.
     pub(super) started_ms: i64,
@@ -24,10 +29,13 @@ pub(crate) struct Recording {
     pub(super) waiter: Option<String>,
     /// The fencing token of each key's last lease.
     pub(crate) last_tokens: BTreeMap<String, u64>,
+    /// Whether the mark's newest occurrence was forgotten after its run.
+    #[serde(default)]
+    pub(super) has_forgotten: bool,
     pub(crate) values: RawValues,
 }
 
-/// A lease that is running at the end of the scene.
+/// A lease whose hold exists at the end of the scene.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct RecordedLease {
@@ -37,6 +45,21 @@ pub(super) struct RecordedLease {
     /// The id of its hold.
     pub(super) hold: String,
     pub(super) fencing_token: u64,
+    /// The host of its sidecar, if that version stored it.
+    pub(super) host: Option<String>,
+    pub(super) note: Option<RecordedNote>,
+}
+
+/// What became of the request to break a lease.
+#[derive(Clone, Copy, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(super) enum RecordedNote {
+    /// The holder's sidecar was dead.
+    Unanswered,
+    /// The request named another token, so the response lists the lease.
+    Listed,
+    /// The lease was broken, and its hold keeps the key closed.
+    Broken,
 }
 
 impl Recording {
@@ -50,9 +73,17 @@ impl Recording {
 
     /// Writes the recording into the samples of its version.
     pub(crate) fn save<S: RecordedServer>(&self) {
-        let path = self.sample_path(&file_name::<S>());
+        let text = serde_json::to_string_pretty(self).unwrap() + "\n";
+        self.save_sample(&file_name::<S>(), &text);
+    }
+
+    /// Writes a sample of the same version, which must not exist yet.
+    pub(crate) fn save_sample(&self, name: &str, text: &str) {
+        let path = self.sample_path(name);
         fs::create_dir_all(path.parent().unwrap()).unwrap();
-        fs::write(path, serde_json::to_string_pretty(self).unwrap() + "\n").unwrap();
+
+        let mut file = File::create_new(path).expect("a sample is never replaced");
+        file.write_all(text.as_bytes()).unwrap();
     }
 
     /// Returns the path of a sample of the same version.
