@@ -472,3 +472,26 @@ fn blocked_event_loop_exits_with_70() {
 
     assert_eq!(status.code(), Some(70));
 }
+
+/// The tests link the same build of aws-lc as the programs. With jitter entropy, each process's
+/// first TLS handshake would cost about 0.1 s of CPU time.
+#[test]
+fn tls_is_built_without_jitter_entropy() {
+    assert!(
+        aws_lc_rs::try_fips_cpu_jitter_entropy().is_err(),
+        "build with AWS_LC_SYS_NO_JITTER_ENTROPY=1, which .cargo/config.toml sets"
+    );
+}
+
+/// Every script runs cargo in the repository, but the `Dockerfile` compiles a filtered copy.
+#[test]
+fn an_image_is_compiled_with_the_settings_of_cargo() {
+    assert!(include_str!("../../../Dockerfile").contains("\nCOPY . .\n"));
+
+    let patterns = include_str!("../../../.dockerignore").lines();
+    for pattern in patterns.filter(|line| !line.starts_with('#')) {
+        let name = pattern.trim_start_matches("**/");
+        let may_hide_settings = name.contains(['*', '?']) || name.contains("cargo");
+        assert!(!may_hide_settings, "{pattern} may hide .cargo/config.toml");
+    }
+}
