@@ -1,8 +1,13 @@
 //! Makes a panic end the process at once, without a core dump.
 
-use std::{panic, process};
+use std::{
+    backtrace::{Backtrace, BacktraceStatus},
+    panic, thread,
+};
 
 use rustix::process::{Resource, Rlimit, setrlimit};
+
+use crate::daemon;
 
 /// The exit code after a panic, which is also that of a Rust program whose main thread panics.
 pub const EX_PANIC: u8 = 101;
@@ -20,16 +25,23 @@ pub fn exit_on_panic() {
     // Lowering a limit cannot fail.
     let _ = setrlimit(Resource::Core, no_dumps);
 
-    let print_panic = panic::take_hook();
-    panic::set_hook(Box::new(move |info| {
-        print_panic(info);
-        process::exit(EX_PANIC.into());
+    // The default hook would overtake the log's queue, and could wait for its reader for ever.
+    panic::set_hook(Box::new(|info| {
+        let thread = thread::current();
+        let name = thread.name().unwrap_or("<unnamed>");
+        let backtrace = Backtrace::capture();
+
+        daemon::print_error(&match backtrace.status() {
+            BacktraceStatus::Captured => format!("thread '{name}' {info}\n{backtrace}"),
+            _ => format!("thread '{name}' {info}\n"),
+        });
+        daemon::exit(EX_PANIC);
     }));
 }
 
 #[cfg(test)]
 mod tests {
-    use std::{env, process::Command, thread};
+    use std::{env, process::Command};
 
     use rustix::process::getrlimit;
 

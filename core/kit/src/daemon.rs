@@ -1,8 +1,15 @@
 //! The part of `main` that all daemons share.
 
-use std::{fmt::Display, process::ExitCode};
+use std::{
+    fmt::Display,
+    io::Write as _,
+    process::{self, ExitCode},
+};
 
-use crate::{config::EX_USAGE, telemetry};
+use crate::{
+    config::EX_USAGE,
+    telemetry::{self, stderr},
+};
 
 /// Runs `daemon` with logging and tracing set up, and returns the process's exit code.
 ///
@@ -27,10 +34,26 @@ pub async fn run<E: Display>(
             tracing::error!(%error, "exiting with an error");
         } else {
             // The log filter hides errors, but the user must still see this one.
-            eprintln!("{}: {error}", options.service);
+            print_error(&format!("{}: {error}\n", options.service));
         }
     }
 
     telemetry.shutdown();
     ExitCode::from(u8::from(result.is_err()))
+}
+
+/// Ends the process without running destructors, once the log is written. That takes at most two
+/// seconds, however slow its reader is.
+pub fn exit(code: u8) -> ! {
+    stderr::close();
+    process::exit(code.into())
+}
+
+/// Prints whole lines to standard error, whatever the log's filter is. Once the log has started,
+/// they follow its lines, and this does not block.
+pub(crate) fn print_error(lines: &str) {
+    let _ = match stderr::QueuedStderr::get() {
+        Some(mut log) => log.write_all(lines.as_bytes()),
+        None => std::io::stderr().write_all(lines.as_bytes()),
+    };
 }

@@ -6,6 +6,7 @@
 //! # Invariants
 //! * No task is detached: each has an owner that waits for it ([`drain::TaskSet`]). A function that
 //!   needs a background task returns the future to its caller instead of spawning it.
+//! * Logging never blocks ([`telemetry`]).
 //! * Connections, bodies, files and queues are all bounded.
 //! * Secrets never appear in a log line, an error message or `Debug` output ([`secrets::Secret`]).
 //! * Lock decisions take the time from [`clock`] and from nowhere else.

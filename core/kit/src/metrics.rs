@@ -5,6 +5,8 @@ use prometheus::core::Collector;
 use prometheus::process_collector::ProcessCollector;
 use prometheus::{IntGaugeVec, Opts, Registry};
 
+use crate::telemetry::stderr::DROPPED_LINES;
+
 /// Bucket bounds for lock and backend latencies, in seconds: 0.25 ms to 60 s.
 pub const LATENCY_BUCKETS: [f64; 17] = [
     0.000_25, 0.000_5, 0.001, 0.002_5, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 2.5, 5.0,
@@ -22,7 +24,8 @@ pub struct BuildInfo {
     pub revision: &'static str,
 }
 
-/// Creates a registry that contains `pawl_build_info` and the standard `process_*` metrics.
+/// Creates a registry that contains `pawl_build_info`, `pawl_log_lines_dropped_total` and the
+/// standard `process_*` metrics.
 ///
 /// # Errors
 /// Does not fail in practice, because the metric names are fixed and unique.
@@ -39,6 +42,7 @@ pub fn registry(build: BuildInfo) -> prometheus::Result<Registry> {
         .set(1);
 
     register(&registry, info)?;
+    register(&registry, DROPPED_LINES.clone())?;
     #[cfg(target_os = "linux")]
     registry.register(Box::new(ProcessCollector::for_self()))?;
     Ok(registry)

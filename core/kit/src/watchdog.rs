@@ -27,10 +27,6 @@ pub const EX_STUCK: u8 = 70;
 /// How many times the thread checks for progress within the `limit` of [`Watchdog::start`].
 const CHECKS_PER_LIMIT: u32 = 10;
 
-/// The timeout for writing the final log line. It is needed because logging may be what blocks the
-/// loop.
-const FINAL_LOG_TIMEOUT: Duration = Duration::from_secs(1);
-
 /// Monitors one event loop. Dropping it stops the monitoring thread.
 #[derive(Debug)]
 pub struct Watchdog {
@@ -111,22 +107,11 @@ fn monitor(heartbeats: &AtomicU64, stopped: &mpsc::Receiver<Infallible>, interva
 
 /// Logs the stall and exits. It does not use `abort`, because a core dump would contain secrets.
 fn exit_blocked(blocked_for: Duration) -> ! {
-    // Log from another thread, because the write may block forever.
-    let logger = thread::Builder::new().spawn(move || {
-        tracing::error!(
-            seconds = blocked_for.as_secs_f64(),
-            "the event loop is blocked; exiting without releasing leases"
-        );
-    });
-
-    let mut waited = Duration::ZERO;
-    while waited < FINAL_LOG_TIMEOUT && logger.as_ref().is_ok_and(|thread| !thread.is_finished()) {
-        let step = FINAL_LOG_TIMEOUT / 100;
-        thread::sleep(step);
-        waited += step;
-    }
-
-    std::process::exit(EX_STUCK.into());
+    tracing::error!(
+        seconds = blocked_for.as_secs_f64(),
+        "the event loop is blocked; exiting without releasing leases"
+    );
+    crate::daemon::exit(EX_STUCK)
 }
 
 #[cfg(test)]

@@ -1,17 +1,7 @@
 //! The lines that the log has about leases and runs, and what it leaves out.
 
-use std::{os::unix::net::UnixStream, process::Stdio};
-
-use pawl_fixtures::{
-    demo::ChildGuard,
-    sidecar::{
-        DEFAULT_POLICY, FREE_PORTS, TEST_TIMEOUT, TestSidecar,
-        raw::{RawConnection, format_request},
-        sidecar_command, spawn_line_reader,
-    },
-    wait::wait_until,
-};
-use rustix::process::{Pid, Signal, kill_process};
+use pawl_fixtures::sidecar::{DEFAULT_POLICY, TestSidecar, raw::format_request};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 const ACCEPT_STREAM: &str = "Accept: text/event-stream\r\n";
@@ -211,38 +201,4 @@ fn a_callers_text_stays_inside_its_field() {
     let escaped = r#""x\" outcome=\"done\u{2028}\u{202e}""#;
     let fields = format!("key={escaped} occurrence={escaped} owner={escaped} token=");
     expect_line(&sidecar, &[r#"outcome="failed""#, &fields]);
-}
-
-#[test]
-fn a_log_that_nobody_reads_stops_no_lock_and_reports_its_gap() {
-    let directory = tempfile::tempdir().unwrap();
-    let socket = directory.path().join("socket");
-    let process = sidecar_command()
-        .args(["--backend", "memory", "--set", "keys.log=['**']"])
-        .args(FREE_PORTS)
-        .args(["--log-format", "json", "--socket"])
-        .arg(&socket)
-        .stderr(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let mut process = ChildGuard(process);
-    wait_until("the socket", || UnixStream::connect(&socket).is_ok());
-
-    // These lines are twice what a pipe holds.
-    let mut connection = RawConnection::connect_unix(&socket);
-    let path = format!("/v1/locks/-/{}", "k".repeat(250));
-    let body = json!({"owner": "o".repeat(120)}).to_string();
-    for _ in 0..100 {
-        let grant = connection.call("POST", &path, &body).json();
-        let released = connection.call("DELETE", &lease_path(&grant), "");
-        assert_eq!(released.status, 204);
-    }
-
-    // The gap is reported with the next line, for which the first one that is read makes room.
-    let log = spawn_line_reader(process.0.stderr.take().unwrap());
-    log.recv_timeout(TEST_TIMEOUT).unwrap();
-    kill_process(Pid::from_child(&process.0), Signal::TERM).unwrap();
-    process.0.wait().unwrap();
-    let mut lines = log.iter().map(|line| line.parse::<Value>().unwrap());
-    assert!(lines.any(|line| line["dropped"].as_u64() > Some(0)));
 }

@@ -30,5 +30,6 @@ mod policy;
 mod process;
 mod protocol;
 mod secrets;
+mod slow_log;
 mod stream;
 mod verbs;

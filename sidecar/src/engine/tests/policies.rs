@@ -261,7 +261,7 @@ fn the_timeout_restarts_after_a_withdrawal_that_was_undone() {
         harness.apply_policies(vec![settings("p", MEMORY_SPEC)]);
         harness.withdraw();
 
-        // The timeout of the first withdrawal would have expired by now, but not that of the second.
+        // The first timeout would have expired by now, but not the second.
         harness.advance_secs(40).await;
         assert!(harness.engine.get_lease(&held.lease_id).is_ok());
 
