@@ -17,7 +17,7 @@ use zeroize::Zeroizing;
 
 mod kubeconfig;
 
-pub use kubeconfig::{confidential_kube_error, describe_kube_error};
+pub use kubeconfig::describe_kube_error;
 
 /// The maximum size of a secret file, in bytes.
 pub const MAX_SECRET_BYTES: usize = 64 * 1024;

@@ -286,6 +286,14 @@ fn watch_configuration(
 }
 
 fn report_watch_error(concern: &HealthConcern, error: &watcher::Error) {
+    let error = match error {
+        watcher::Error::InitialListFailed(cause)
+        | watcher::Error::WatchStartFailed(cause)
+        | watcher::Error::WatchFailed(cause) => crate::api::describe(cause),
+        watcher::Error::WatchError(status) => status.message.clone(),
+        watcher::Error::NoResourceVersion => "the response has no resourceVersion".to_owned(),
+    };
+
     concern.raise(format!(
         "failed to watch the webhook configuration: {error}"
     ));

@@ -3,7 +3,10 @@
 use std::{fs, net::TcpListener, process::Command};
 
 use pawl_fixtures::{
-    secrets::{SECRET, assert_not_quoted, malformed_kubeconfigs, malformed_pem_files},
+    secrets::{
+        SECRET, assert_not_quoted, kubeconfig_that_fails_later, malformed_kubeconfigs,
+        malformed_pem_files,
+    },
     sidecar::{TestSidecar, raw::RawConnection},
     wait::wait_until,
 };
@@ -80,16 +83,19 @@ fn an_unusable_authority_is_named_and_has_its_path_only_outside_a_pod() {
     }
 }
 
-/// Starts a sidecar that cannot use its backend. Returns everything that it then says: the response
-/// to an acquire, the unauthenticated pages, and its debug log.
+/// Starts a sidecar that cannot use its backend, and returns [`everything_said_by`] it.
 fn everything_said(backend: &str, variables: &[(&str, &str)]) -> String {
-    let mut sidecar = TestSidecar::start_without_files(|command| {
+    let sidecar = TestSidecar::start_without_files(|command| {
         command
             .env("PAWL_BACKEND", backend)
             .args(["--log-level", "debug"]);
         command.envs(variables.iter().copied());
     });
+    everything_said_by(sidecar)
+}
 
+/// Returns the refusal of an acquire, the unauthenticated pages, and the log.
+fn everything_said_by(mut sidecar: TestSidecar) -> String {
     let refusal = sidecar.call("POST", "/v1/locks/default/a", "");
     assert_eq!(refusal.status, 503, "{refusal:?}");
     wait_until("the status has the error", || {
@@ -102,6 +108,9 @@ fn everything_said(backend: &str, variables: &[(&str, &str)]) -> String {
         let page = RawConnection::connect(sidecar.admin).call("GET", path, "");
         said.push(page.body);
     }
+    // Only an orderly exit writes the last lines for certain.
+    sidecar.signal(rustix::process::Signal::TERM);
+    sidecar.process.wait().unwrap();
     said.extend(sidecar.kill_and_read_log());
     said.join("\n")
 }
@@ -176,6 +185,29 @@ fn an_unusable_kubeconfig_is_not_quoted() {
         assert!(said.contains(cause), "{said}");
         assert_not_quoted(SECRET, &said);
     }
+}
+
+#[test]
+fn a_credential_plugin_that_fails_later_is_not_quoted() {
+    let dir = tempfile::tempdir().unwrap();
+    let [file, trigger] = ["kubeconfig", "trigger"].map(|name| dir.path().join(name));
+    let server = TcpListener::bind("127.0.0.1:0").unwrap();
+    let url = format!("http://{}", server.local_addr().unwrap());
+    fs::write(&file, kubeconfig_that_fails_later(&url, &trigger)).unwrap();
+
+    let sidecar = TestSidecar::start_without_files(|command| {
+        command.args(["--backend", "kubernetes", "--log-level", "debug"]);
+        command
+            .env("KUBECONFIG", &file)
+            .env("PAWL_NAMESPACE", "shop");
+    });
+    // A connection shows that the client has been created.
+    let _connection = server.accept().unwrap();
+    fs::write(trigger, "").unwrap();
+
+    let said = everything_said_by(sidecar);
+    assert_not_quoted(SECRET, &said);
+    assert!(said.contains("plugin has failed"), "{said}");
 }
 
 #[test]

@@ -39,11 +39,19 @@ pub(super) fn start(options: &TelemetryOptions) -> Result<Option<SdkTracerProvid
     Ok(Some(provider.build()))
 }
 
-/// Cuts the exporter's message before it quotes an endpoint, which may have a password.
+/// Replaces the exporter's message, which may quote an endpoint with its password. The message
+/// only selects the variable to name.
 fn describe_build_error(message: &str) -> String {
-    match message.split_once("invalid endpoint") {
-        Some((variable, _)) => format!("{variable}expected a URL such as http://collector:4318"),
-        None => message.to_owned(),
+    const URL: &str = "expected a URL such as http://collector:4318";
+    let known = [
+        ("OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", URL),
+        ("OTEL_EXPORTER_OTLP_ENDPOINT", URL),
+        ("compression", "it is not supported; unset its variable"),
+    ];
+
+    match known.iter().find(|(setting, _)| message.contains(setting)) {
+        Some((setting, remedy)) => format!("{setting}: {remedy}"),
+        None => "an OTEL_EXPORTER_OTLP_* variable is invalid".to_owned(),
     }
 }
 
@@ -166,6 +174,23 @@ mod tests {
             ("OTEL_EXPORTER_OTLP_TRACES_PROTOCOL", "http/protobuf"),
         ];
         assert!(is_export_enabled(&fake_env(&both)).unwrap());
+    }
+
+    #[test]
+    fn no_message_of_the_exporter_is_quoted() {
+        for (message, expected) in [
+            (
+                "OTEL_EXPORTER_OTLP_ENDPOINT: bad hunter2",
+                "ENDPOINT: expected a URL",
+            ),
+            ("reworded, with hunter2", "variable is invalid"),
+        ] {
+            let text = describe_build_error(message);
+            assert!(
+                text.contains(expected) && !text.contains("hunter2"),
+                "{text}"
+            );
+        }
     }
 
     #[test]

@@ -3,8 +3,8 @@
 use std::error::Error as StdError;
 
 use http::StatusCode;
-use kube::core::Status;
-use pawl_kit::secrets::{confidential_kube_error, describe_kube_error};
+use kube::{client::AuthError, core::Status};
+use pawl_kit::secrets::describe_kube_error;
 use pawl_kit::tls::tls_explanation;
 use pawl_lock::{
     BackendError,
@@ -165,10 +165,10 @@ pub(super) fn from_response(
 
 /// Converts the error of a request that got no response.
 pub(super) fn from_transport_error(error: &(dyn StdError + 'static)) -> BackendError {
-    if let Some(kube::Error::Auth(error)) = error.downcast_ref() {
-        let cause = describe_kube_error(error);
-        let message = format!("failed to read the service account token: {cause}");
-        return BackendError::not_applied(ErrorCategory::Config, message);
+    // A token that cannot be refreshed is not reported as `kube::Error::Auth`, but as its source.
+    let mut causes = std::iter::successors(Some(error), |&cause| cause.source());
+    if causes.any(<dyn StdError>::is::<AuthError>) {
+        return no_credentials(error);
     }
     pool::transport_error("the API server", error, explain_tls_failure)
 }
@@ -201,12 +201,9 @@ fn explain_tls_failure(reason: &str) -> &'static str {
 
 /// Builds the error for when there is neither a usable kubeconfig nor a service account.
 pub(super) fn no_credentials(error: &(dyn StdError + 'static)) -> BackendError {
-    let cause = confidential_kube_error(error).unwrap_or(
-        "no kubeconfig or service account token was found (check automountServiceAccountToken)",
-    );
+    let cause = describe_kube_error(error);
     let message = format!("cannot connect to the API server: {cause}");
-    BackendError::new(ErrorCategory::Config, CallOutcome::NotApplied, message)
-        .with_source(describe_kube_error(error))
+    BackendError::not_applied(ErrorCategory::Config, message)
 }
 
 /// Builds the error for a request that could not be constructed, such as one with an invalid name
