@@ -59,6 +59,9 @@ const UNEXPLAINED_RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The number of the record on a server that is not part of a Cluster.
 const STANDALONE_RECORD: u32 = 0;
 
+/// Where the search for spare records ends. Only a node with a few dozen hash slots gets this far.
+const SPARE_LIMIT: u32 = 4_096;
+
 const UNIDENTIFIED_MESSAGE: &str = "the Redis server does not report its run_id, so a restart or \
                                     a failover cannot be detected: grant the user +info, or set \
                                     recoveryPause: Disabled in the policy";
@@ -299,8 +302,9 @@ impl RecoveryPause {
 
         // A record is out of reach while its hash slot is migrating.
         let numbers = member.record_numbers(&self.scripts, connection).await?;
-        for &number in &numbers {
-            let mut others = numbers.clone();
+        let low_numbers: Vec<u32> = numbers.clone().take_while(|it| *it < SPARE_LIMIT).collect();
+        for number in numbers {
+            let mut others = low_numbers.clone();
             others.retain(|other| *other != number);
 
             match self.check_record(connection, number, &others, ttl).await {

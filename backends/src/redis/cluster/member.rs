@@ -28,13 +28,12 @@ impl ClusterMember {
         &self,
         scripts: &ScriptClient,
         connection: &RedisConnection,
-    ) -> Result<Vec<u32>, BackendError> {
+    ) -> Result<impl Iterator<Item = u32> + Clone, BackendError> {
         let shards = list_shards(connection, &self.address).await?;
         let own = find_own_shard(&shards, connection, &self.address, scripts).await?;
         let own = own.ok_or_else(|| self.lost_slots_error())?;
 
-        let numbers = shards[own].record_numbers(scripts);
-        Ok(numbers.take(MAX_CANDIDATES).collect())
+        Ok(shards[own].record_numbers(scripts).take(MAX_CANDIDATES))
     }
 
     /// Returns whether a call has failed because its hash slot has left this node, or is leaving.

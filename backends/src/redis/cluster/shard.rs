@@ -39,11 +39,16 @@ pub(super) struct ListedNode {
 
 impl Shard {
     /// Returns the numbers of the recovery records in this shard's hash slots, lowest first.
-    pub(super) fn record_numbers(&self, scripts: &ScriptClient) -> impl Iterator<Item = u32> {
+    ///
+    /// The fewer slots it has, the longer the search for each number blocks the event loop.
+    pub(super) fn record_numbers<'a>(
+        &self,
+        scripts: &'a ScriptClient,
+    ) -> impl Iterator<Item = u32> + Clone + use<'a> {
+        let slots = self.slots.clone();
         (0..RECORD_COUNT).filter(move |number| {
             let slot = hash_slot::for_key(&scripts.recovery_record(*number));
-            let mut ranges = self.slots.iter();
-            ranges.any(|(from, to)| (*from..=*to).contains(&slot))
+            slots.iter().any(|(from, to)| (*from..=*to).contains(&slot))
         })
     }
 

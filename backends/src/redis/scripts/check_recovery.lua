@@ -26,12 +26,12 @@ local known_epoch, known_ttl, holds_left, known_server = unpack(ARGV, 5, 8)
 local other_records = { unpack(ARGV, 9) }
 local max = math.max
 
--- One read that fails proves nothing, because its hash slot may be migrating.
+-- A few reads that fail prove nothing, because their hash slots may be leaving this node.
 local function can_read_other_slots()
   for _, name in ipairs(other_records) do
     if type(redis.pcall('GET', name)) ~= 'table' then return true end
   end
-  return #other_records == 0
+  return #other_records < 12
 end
 
 -- Returns how often any database was emptied since the server's start, or 0 if it does not tell.
