@@ -11,10 +11,11 @@ use std::{
 
 use parking_lot::Mutex;
 use pawl_lock::{BackendError, HoldId, Instant, Owner, Ttl, name::percent};
-use tokio::sync::{Notify, watch};
+use tokio::sync::watch;
 
 use super::{
     config::PostgresConfig, errors::PostgresError, history::ClusterHistory, own_holds::OwnHolds,
+    shutdown::FailedDials,
 };
 use crate::{
     connection::response_timeout::ResponseTimeout, independent_servers::IndependentServerDetector,
@@ -38,8 +39,8 @@ pub(super) struct BackendContext {
     max_ttl_ms: AtomicU32,
     pub(super) history: ClusterHistory,
     pub(super) independent_servers: IndependentServerDetector,
-    /// For each server in the URL, notified when a dial finds it starting up or shutting down.
-    pub(super) refused_dials: Vec<Notify>,
+    /// One for each server in the URL.
+    pub(super) failed_dials: Vec<FailedDials>,
     /// Whether this process has used the schema.
     pub(super) has_used_schema: AtomicBool,
     /// When the tables that this process last used were created, in microseconds since the Unix
@@ -69,7 +70,7 @@ impl BackendContext {
             max_ttl_ms: AtomicU32::new(0),
             history: ClusterHistory::default(),
             independent_servers: IndependentServerDetector::new(config.endpoint.to_string()),
-            refused_dials: servers.iter().map(|_| Notify::new()).collect(),
+            failed_dials: servers.iter().map(|_| FailedDials::default()).collect(),
             has_used_schema: AtomicBool::new(false),
             schema_created_us: Mutex::default(),
             session_count: AtomicU64::new(0),

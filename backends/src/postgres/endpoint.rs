@@ -144,6 +144,14 @@ impl ServerAddress {
         socket.map_err(PostgresError::Unreachable)
     }
 
+    /// Returns this address with `peer` in place of its name, so that it needs no look-up.
+    pub(super) fn resolved_to(&self, peer: Option<SocketAddr>) -> Self {
+        Self {
+            host: peer.map_or_else(|| self.host.clone(), |it| Host::Tcp(it.ip().to_string())),
+            port: self.port,
+        }
+    }
+
     /// Returns the name that the server's certificate must have. A Unix socket has none.
     pub(super) fn tls_name(&self) -> &str {
         match &self.host {

@@ -114,6 +114,69 @@ async fn the_leases_of_an_isolated_primary_end_within_the_pause() {
     assert!(!former.has_exited());
 }
 
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+async fn dials_without_a_response_do_not_end_the_refusal() {
+    let server = start_server_with_schema();
+    let address = TcpProxy::start(server.port()).await;
+    let sidecar = spawn_at(&[address.port()], PostgresMode::Advisory);
+    sidecar
+        .acquire_until_granted(&acquire_request("held"))
+        .await;
+    let _application = start_endless_shutdown(&server).await;
+
+    sidecar.backend.check().await.unwrap();
+    let closed_port = TcpListener::bind("127.0.0.1:0").unwrap().local_addr();
+    address.route_to(&[closed_port.unwrap().port()]);
+    sleep(REFUSAL_PERIOD / 3).await;
+    address.route_to(&[server.port()]);
+
+    wait_for("the connection to close")
+        .within(REFUSAL_PERIOD * 2)
+        .until(async || address.open_count() == 0)
+        .await;
+}
+
+mod privileged {
+    use std::{fs, process::Command};
+
+    use pawl_e2e::programs::require_built;
+    use pawl_fixtures::sidecar::{FREE_PORTS, TestSidecar};
+
+    use super::*;
+
+    /// The sidecar has a mount namespace, in which only its `/etc/hosts` resolves names.
+    #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+    #[ignore = "waits for a health check"]
+    async fn a_sidecar_without_dns_lets_the_shutdown_finish() {
+        let server = start_server_with_schema();
+        let dir = tempfile::tempdir().unwrap();
+        fs::write(dir.path().join("hosts"), "127.0.0.1 server.test\n").unwrap();
+        fs::write(dir.path().join("nsswitch.conf"), "hosts: files\n").unwrap();
+
+        let script = r#"for file in hosts nsswitch.conf; do mount --bind $file /etc/$file; done
+                        exec "$0" "$@""#;
+        let port = server.port();
+        let url = format!("postgres://postgres@server.test:{port}/postgres?sslmode=disable");
+        let mut command = Command::new("unshare");
+        command
+            .args(["--mount", "sh", "-ec", script])
+            .arg(require_built("pawl-sidecar"))
+            .args(FREE_PORTS)
+            .args(["--backend", &url])
+            .current_dir(dir.path());
+        let sidecar = TestSidecar::start_command(command);
+        sidecar.acquire("/v1/locks/-/key", r#"{"wait": "20s"}"#);
+
+        fs::write(dir.path().join("hosts"), "").unwrap();
+        server.start_smart_shutdown();
+
+        wait_for("the shutdown to finish")
+            .within(Duration::from_secs(45))
+            .until(async || server.has_exited())
+            .await;
+    }
+}
+
 /// A server that starts up refuses dials with the same SQLSTATE. It is listed in one sidecar's URL,
 /// and is behind the address of the other's for a few seconds.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
