@@ -405,7 +405,7 @@ impl<S: Store> Backend for CasBackend<S> {
         self.store.record_ttl(request.ttl.as_duration());
         self.store.check_recovery_pause().await?;
         self.local.record_request(request);
-        self.local.yield_to_next_holder(request).await;
+        let request = &*self.local.yield_to_next_holder(request).await;
 
         let updating = self.update_record(&request.key, |update| {
             UnverifiedResponse::acquire(update, request, self.host.get())

@@ -4,36 +4,45 @@
 //! when the first waiter writes its hold. If the entry won, the key would stay idle for one more
 //! write. Nothing but speed depends on this.
 
-use std::{pin::pin, time::Duration};
+use std::{borrow::Cow, pin::pin, time::Duration};
 
 use pawl_lock::{Instant, backend::AcquireRequest, lease::QueueOrder};
 
 use super::{LocalState, RecordName};
 
-/// For how long after a record has changed its first waiter is expected to write. This is less than
-/// the tolerance for the age of a queue entry.
+/// For how long after a record has changed its first waiter is expected to write.
 const MAX_WAIT: Duration = Duration::from_millis(20);
 
 impl LocalState {
     /// Waits while the request could only queue behind a waiter that is about to take the key.
-    pub(in crate::cas) async fn yield_to_next_holder(&self, request: &AcquireRequest) {
-        let now = self.clock.now();
-        if !self.expects_next_holder(request, now) {
-            return;
+    /// Returns the request with its new age, so that the wait does not cost its position.
+    pub(in crate::cas) async fn yield_to_next_holder<'a>(
+        &self,
+        request: &'a AcquireRequest,
+    ) -> Cow<'a, AcquireRequest> {
+        let start = self.clock.now();
+        if !self.expects_next_holder(request, start) {
+            return Cow::Borrowed(request);
         }
 
-        let mut timeout = pin!(self.clock.sleep_until(now.saturating_add(MAX_WAIT)));
+        let mut timeout = pin!(self.clock.sleep_until(start.saturating_add(MAX_WAIT)));
         loop {
             let changed = self.record_changed.notified();
-            if !self.expects_next_holder(request, now) {
-                return;
+            if !self.expects_next_holder(request, start) {
+                break;
             }
             tokio::select! {
                 biased;
-                () = &mut timeout => return,
+                () = &mut timeout => break,
                 () = changed => {}
             }
         }
+
+        let mut request = request.clone();
+        if let Some(entry) = &mut request.queue_entry {
+            entry.age += self.clock.now().saturating_since(start);
+        }
+        Cow::Owned(request)
     }
 
     fn expects_next_holder(&self, request: &AcquireRequest, now: Instant) -> bool {
