@@ -67,7 +67,7 @@ func pooled(openOne func() client) client {
 }
 
 func openPawl(address string) client {
-	locks := must(pawl.NewClient(pawl.WithURL("http://" + address)))
+	locks := must(pawl.NewClient(pawl.WithURL("http://"+address), pawl.WithRetryFor(0)))
 	return func(_ int, key string) func() {
 		lease := must(locks.Lock(ctx, key))
 		return func() { check(lease.Release()) }
