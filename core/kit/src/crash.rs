@@ -1,4 +1,4 @@
-//! Makes a panic end the process at once, without a core dump.
+//! Makes a panic end the process once the log is written, without a core dump.
 
 use std::{
     backtrace::{Backtrace, BacktraceStatus},

@@ -107,7 +107,7 @@ fn only_the_oldest_idle_connections_are_closed_to_make_room() {
         warning.contains("WARN") && warning.contains("limit=32"),
         "{warning}"
     );
-    let log = sidecar.kill_and_read_log().join("\n");
+    let log = sidecar.stop_and_read_log().join("\n");
     assert!(!log.contains("closing idle connections"), "{log}");
 }
 

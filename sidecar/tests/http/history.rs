@@ -41,7 +41,7 @@ fn finish(mut sidecar: TestSidecar) -> Vec<String> {
     sidecar.signal(Signal::TERM);
     sidecar.process.wait().unwrap();
 
-    let mut lines = sidecar.kill_and_read_log();
+    let mut lines = sidecar.stop_and_read_log();
     lines.retain(|line| line.contains("pawl::history"));
     lines
 }

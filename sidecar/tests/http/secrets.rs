@@ -108,10 +108,7 @@ fn everything_said_by(mut sidecar: TestSidecar) -> String {
         let page = RawConnection::connect(sidecar.admin).call("GET", path, "");
         said.push(page.body);
     }
-    // Only an orderly exit writes the last lines for certain.
-    sidecar.signal(rustix::process::Signal::TERM);
-    sidecar.process.wait().unwrap();
-    said.extend(sidecar.kill_and_read_log());
+    said.extend(sidecar.stop_and_read_log());
     said.join("\n")
 }
 

@@ -82,7 +82,7 @@ fn a_wrong_password_appears_in_no_output() {
     let help = String::from_utf8(help.unwrap().stdout).unwrap();
 
     let responses = [refusal.body, admin("/status"), admin("/metrics"), help];
-    for text in responses.into_iter().chain(sidecar.kill_and_read_log()) {
+    for text in responses.into_iter().chain(sidecar.stop_and_read_log()) {
         assert!(!text.contains(PASSWORD_START), "{text}");
     }
 }

@@ -176,7 +176,7 @@ async fn off_the_loopback_postgres_uses_tls_without_an_sslmode() {
     assert_eq!(server.sql(is_encrypted), ["t"]);
 }
 
-/// The edit keeps the storage location, so a running sidecar accepts it even for `Correctness`.
+/// The edit keeps the storage location, so a running sidecar accepts it.
 #[tokio::test]
 async fn a_postgres_without_tls_is_refused_until_the_policy_disables_tls() {
     let server = PostgresServer::start(PostgresOptions::default());
