@@ -88,8 +88,9 @@ pub struct RedisSpec {
     pub eviction: EvictionMode,
     /// Whether to grant no locks after the server has started, failed over or been flushed, until
     /// the locks that it may have lost have expired. That takes the longest ttl in recent use, and
-    /// at least `lease.ttl`. With Disabled, such a key can have two holders. A user without `+info`
-    /// needs Disabled. If unset, Enabled.
+    /// at least `lease.ttl`. Enabled also stops locks while most Sentinels are silent. With
+    /// Disabled, a key can have two holders in both cases. A user without `+info` needs Disabled.
+    /// If unset, Enabled.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schemars(with = "RecoveryPauseMode")]
     pub recovery_pause: Option<RecoveryPauseMode>,
