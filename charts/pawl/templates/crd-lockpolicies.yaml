@@ -632,7 +632,7 @@ spec:
                         pattern: ^([0-9]{1,5}(h|m|s|ms)){1,4}$
                         type: string
                       recoveryPause:
-                        description: Whether to grant no locks after the server has started, failed over or been flushed, until the locks that it may have lost have expired. That takes the longest ttl in recent use, and at least lease.ttl. With Disabled, such a key can have two holders. A user without +info needs Disabled. If unset, Enabled.
+                        description: Whether to grant no locks after the server has started, failed over or been flushed, until the locks that it may have lost have expired. That takes the longest ttl in recent use, and at least lease.ttl. Enabled also stops locks while most Sentinels are silent. With Disabled, a key can have two holders in both cases. A user without +info needs Disabled. If unset, Enabled.
                         enum:
                         - Enabled
                         - Disabled
