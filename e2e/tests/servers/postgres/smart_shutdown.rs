@@ -165,7 +165,7 @@ mod privileged {
             .args(["--backend", &url])
             .current_dir(dir.path());
         let sidecar = TestSidecar::start_command(command);
-        sidecar.acquire("/v1/locks/-/key", r#"{"wait": "20s"}"#);
+        sidecar.acquire("-/key", r#"{"wait": "20s"}"#);
 
         fs::write(dir.path().join("hosts"), "").unwrap();
         server.start_smart_shutdown();
