@@ -240,7 +240,8 @@ impl RecoveryPause {
             Ok(pause_end) => Ok(pause_end.map(|end| {
                 let message = format!(
                     "the Redis server {} has just started, failed over or been flushed, and may \
-                     have lost locks that have not expired yet",
+                     have lost locks that have not expired yet; for tests, set recoveryPause: \
+                     Disabled",
                     connection.server_name()
                 );
                 Finding::recovering(status_reasons::RECOVERING, end, message)
