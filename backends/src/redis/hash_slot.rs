@@ -1,5 +1,9 @@
 //! The hash slots of a Redis Cluster.
 
+use crc::{CRC_16_XMODEM, Crc};
+
+static CRC16: Crc<u16> = Crc::<u16>::new(&CRC_16_XMODEM);
+
 /// The number of hash slots in every cluster.
 pub(super) const SLOT_COUNT: u16 = 16_384;
 
@@ -16,7 +20,7 @@ pub(super) fn for_key(name: &str) -> u16 {
         _ => name,
     };
 
-    crc16::State::<crc16::XMODEM>::calculate(hashed.as_bytes()) % SLOT_COUNT
+    CRC16.checksum(hashed.as_bytes()) % SLOT_COUNT
 }
 
 #[cfg(test)]
