@@ -42,41 +42,50 @@ use pawl_lock::Owner;
 
 pub use driver::EngineTaskError;
 pub use error::{EngineError, FieldError, LimitKind, OverloadCause};
+pub use inspect::list_keys::{HeldKey, HeldKeys};
 pub use key_info::{
     HolderInfo, KeyInfo, KeySummary, LeaseSummary, PolicyView, SignOfLife, WaiterSummary,
 };
 pub use lease_id::LeaseId;
 pub use lease_info::{KeyGrant, LeaseEvent, LeaseEvents, LeaseInfo};
-pub use operations::{
-    apply_policy::{ApplyResult, WITHDRAWAL_TIMEOUT},
-    handle::{AttachGuard, WaiterHandle},
-    list_keys::{HeldKey, HeldKeys},
-    owner_liveness::ConnectionGuard,
-    renew::RenewOptions,
-};
+pub use leases::{get::AttachGuard, owner_liveness::ConnectionGuard, renew::RenewOptions};
 pub use options::{AcquireKeys, AcquireOptions, MAX_KEYS, OnceOptions};
+pub use policies::apply::{ApplyResult, WITHDRAWAL_TIMEOUT};
+pub use policy::Policy;
 pub use settings::{BackendConfig, BackendOpener, OpenError, PolicyOrigin, PolicySettings};
 pub use shutdown::{OnTerm, ShutdownOptions};
-pub use state::policy::Policy;
 pub use status::{PolicyFileError, StatusBoard};
+pub use waiters::handle::WaiterHandle;
 
 use crate::metrics::Metrics;
-use operations::query::OrphanedQueries;
-use state::{EngineState, mailbox::Wakeups};
+use calls::query::OrphanedQueries;
+use state::EngineState;
 use status::StatusReporter;
+use wakeups::Wakeups;
 
-mod debug_log;
+mod backend;
+mod breaks;
+mod calls;
 mod driver;
 mod error;
+mod inspect;
 mod key_info;
 mod lease_id;
 mod lease_info;
-mod operations;
+mod leases;
 mod options;
+mod permits;
+mod policies;
+mod policy;
+mod runs;
 mod settings;
 mod shutdown;
+mod slots;
 mod state;
 mod status;
+mod timers;
+mod waiters;
+mod wakeups;
 
 /// The maximum number of entries in any list that the engine returns.
 pub const MAX_LISTED: usize = 1000;

@@ -8,7 +8,7 @@ use pawl_lock::{
     permit::PermitCount,
 };
 
-use super::{EngineError, FieldError, state::policy_backend::PolicyBackend};
+use super::{EngineError, FieldError, backend::PolicyBackend};
 
 /// The maximum number of keys in one acquire.
 pub const MAX_KEYS: usize = 64;

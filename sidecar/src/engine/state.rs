@@ -12,33 +12,19 @@ use pawl_lock::{Owner, PolicyName, slot::SlotAction};
 
 use super::{
     EngineError, EngineLimits, SlotId,
+    backend::PolicyBackend,
+    breaks::postponed_releases::PostponedRelease,
+    calls::in_flight::CallTable,
+    leases::table::LeaseTable,
+    policy::Policy,
     shutdown::OnTerm,
-    state::{
-        broadcasts::BroadcastQueue, calls::CallTable, lease_table::LeaseTable, mailbox::Wakeups,
-        policy::Policy, policy_backend::PolicyBackend, postponed_releases::PostponedRelease,
-        slots::SlotTable, timers::TimerQueue, waiters::WaiterTable,
-    },
+    slots::{SlotTable, broadcasts::BroadcastQueue},
+    timers::TimerQueue,
+    waiters::table::WaiterTable,
+    wakeups::Wakeups,
 };
 
-pub(super) mod break_hints;
-pub(super) mod broadcasts;
-pub(super) mod call_queues;
-pub(super) mod call_window;
-pub(super) mod calls;
-mod capacity;
-pub(super) mod ended_leases;
-pub(super) mod health;
-pub(super) mod history;
-pub(super) mod lease_table;
-pub(super) mod mailbox;
-pub(super) mod policy;
-pub(super) mod policy_backend;
-pub(super) mod postponed_releases;
-mod renewal_window;
-pub(super) mod slot_usage;
-pub(super) mod slots;
-pub(super) mod timers;
-pub(super) mod waiters;
+mod settle;
 
 /// All mutable state of the engine. Methods that need the time take a `now`, which the caller must
 /// have read from the clock after its last await.

@@ -11,10 +11,7 @@ use prometheus::{IntCounter, IntGauge};
 use serde::Serialize;
 use serde_json::Value;
 
-use super::{
-    EngineError, OpenError, Policy,
-    state::{health::BackendHealth, policy::PolicyPhase},
-};
+use super::{EngineError, OpenError, Policy, backend::health::BackendHealth, policy::PolicyPhase};
 
 /// Holds the latest status report, which the admin server reads. It is cheap to clone.
 #[derive(Clone, Debug)]

@@ -1,0 +1,336 @@
+//! Asks another sidecar to break one of its leases, through the backend (see
+//! [`pawl_lock::breaks`]). `driver/break_responder.rs` has the other side.
+
+use std::{cmp::Reverse, rc::Rc, sync::Arc, time::Duration};
+
+use futures::{StreamExt as _, stream};
+use pawl_lock::{
+    Backend, BackendError, FencingToken, HoldId, Instant, Key,
+    breaks::{
+        BreakMessage, BreakNote, BreakWrite, BreakableHold, BrokenLease, ReportedLease,
+        is_older_than,
+    },
+    lease::LockMode,
+};
+
+use crate::{
+    engine::{Engine, EngineError, Policy, backend::PolicyBackend, calls::window::CallClass},
+    metrics::BackendOperation,
+};
+
+/// The first interval between two reads of the note. A sidecar that gets a hint responds at once.
+const MIN_POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The interval doubles up to this. `pawl break` relies on it to tell the age of a lease.
+pub(crate) const MAX_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// How much longer than the hold's ttl the response may take.
+const RESPONSE_MARGIN: Duration = Duration::from_secs(1);
+/// How many sidecars are asked at a time for a shared lease whose hold is not known.
+const MAX_ASKED_HOLDS: usize = 8;
+/// How many leases of those sidecars an error lists.
+const MAX_LISTED_LEASES: usize = 64;
+
+/// A caller's request to break a lease.
+#[derive(Clone, Copy)]
+struct BreakRequest<'a> {
+    policy: &'a Policy,
+    key: &'a Key,
+    token: FencingToken,
+    reason: &'a str,
+    received_at: Instant,
+}
+
+impl Engine {
+    /// Makes the sidecar that holds `key` break the lease with `token`, as [`Self::break_lease`]
+    /// does, and waits for its response. That takes up to the hold's ttl, or two if the backend
+    /// has another token. If the future is dropped, the lease may still be broken.
+    ///
+    /// # Errors
+    /// Returns [`EngineError::NoLease`] or [`EngineError::OtherLease`] if there is no such lease
+    /// that is certainly older than the call, [`EngineError::EndedBeforeBreak`] if its hold ends
+    /// first, and [`EngineError::BreakUnanswered`] if its sidecar does not respond. Otherwise it
+    /// fails as [`Self::inspect`] does, or with [`EngineError::Draining`].
+    pub async fn request_break(
+        &self,
+        policy: &Policy,
+        key: &Key,
+        token: FencingToken,
+        reason: &str,
+    ) -> Result<BrokenLease, EngineError> {
+        let backend = self.state().serving_backend(policy)?;
+        backend.settings().check_key_or_base_allowed(key)?;
+        backend.check_load(self.clock().now())?;
+        let request = BreakRequest {
+            policy,
+            key,
+            token,
+            reason,
+            received_at: self.clock().now(),
+        };
+
+        let holds = self.read_breaks(&backend, CallClass::New, key).await;
+        let holds = holds.map_err(|error| backend.wrap_error(self.clock().now(), error.into()))?;
+        let own_holds: Vec<HoldId> = backend
+            .slots_of(key)
+            .filter_map(|slot| self.state().slots.get(slot)?.slot.hold_id())
+            .collect();
+        let remote_holds: Vec<&BreakableHold> = holds
+            .iter()
+            .filter(|hold| hold.id.is_some_and(|id| !own_holds.contains(&id)))
+            .collect();
+
+        if remote_holds.is_empty() {
+            return Err(EngineError::NoLease { key: key.clone() });
+        }
+        match remote_holds.iter().find(|hold| has_granted(hold, token)) {
+            Some(hold) => self.ask_holder(request, hold).await,
+            None => self.ask_shared_holders(request, &remote_holds).await,
+        }
+    }
+
+    /// Asks the shared holds that may have granted the token before they got their current one.
+    async fn ask_shared_holders(
+        &self,
+        request: BreakRequest<'_>,
+        holds: &[&BreakableHold],
+    ) -> Result<BrokenLease, EngineError> {
+        let may_have_granted = |hold: &&&BreakableHold| {
+            hold.mode == LockMode::Shared && request.token < hold.token.first()
+        };
+        let is_each_asked = holds.iter().all(|hold| may_have_granted(&hold));
+        let mut responses = stream::iter(holds.iter().filter(may_have_granted))
+            .map(|hold| self.ask_holder(request, hold))
+            .buffer_unordered(MAX_ASKED_HOLDS);
+
+        let mut other_leases = Vec::new();
+        let mut other_omitted: usize = 0;
+        let mut absence = None;
+        let mut failure = None;
+        while let Some(response) = responses.next().await {
+            match response {
+                Ok(broken) => return Ok(broken),
+                Err(EngineError::OtherLease {
+                    leases, omitted, ..
+                }) => {
+                    other_leases.extend(leases);
+                    let cut = truncate_leases(&mut other_leases, request.token, MAX_LISTED_LEASES);
+                    other_omitted = other_omitted.saturating_add(omitted).saturating_add(cut);
+                }
+                Err(
+                    error @ (EngineError::NoLease { .. } | EngineError::EndedBeforeBreak { .. }),
+                ) => {
+                    absence = Some(error);
+                }
+                Err(error) => failure = Some(error),
+            }
+        }
+
+        let absence = absence.filter(|_| is_each_asked && other_leases.is_empty());
+        Err(failure
+            .or(absence)
+            .unwrap_or_else(|| EngineError::OtherLease {
+                key: request.key.clone(),
+                token: request.token,
+                leases: other_leases,
+                omitted: other_omitted,
+            }))
+    }
+
+    /// Asks one hold's sidecar to break the lease. That sidecar cannot tell when the request was
+    /// stored, so it may only list the lease. If its age shows that it is older than the caller's
+    /// request, a second one breaks it.
+    async fn ask_holder(
+        &self,
+        request: BreakRequest<'_>,
+        hold: &BreakableHold,
+    ) -> Result<BrokenLease, EngineError> {
+        let responded = self.wait_for_response(request, hold).await?;
+        let result = to_result(request, &responded);
+
+        let waited = self.clock().now().saturating_since(request.received_at);
+        let is_meant = |lease: &ReportedLease| {
+            lease.token == request.token && is_older_than(lease.held_for, waited)
+        };
+        match &result {
+            Err(EngineError::OtherLease { leases, .. })
+                if responded.id.is_some() && leases.iter().any(is_meant) =>
+            {
+                to_result(request, &self.wait_for_response(request, &responded).await?)
+            }
+            _ => result,
+        }
+    }
+
+    /// Stores the request for one hold, and polls until it has a response or the hold has ended.
+    /// Returns the hold with that response.
+    async fn wait_for_response(
+        &self,
+        request: BreakRequest<'_>,
+        hold: &BreakableHold,
+    ) -> Result<BreakableHold, EngineError> {
+        let clock = self.clock();
+        let started_at = clock.now();
+        // A response that is already stored describes an earlier time.
+        let stale_revision = hold.note.as_ref().map_or(0, |note| note.revision);
+
+        let mut current = Ok(hold.clone());
+        // The backend does not report the ttl, but a renewal makes the hold last that long.
+        let mut ttl = hold.expires_in;
+        let mut interval = MIN_POLL_INTERVAL;
+        loop {
+            let backend = self.state().serving_backend(request.policy)?;
+            let mut expires_at = None;
+            if let Ok(hold) = &current {
+                ttl = ttl.max(hold.expires_in);
+                expires_at = Some(clock.now().saturating_add(hold.expires_in));
+            }
+
+            let stored = match &current {
+                Ok(hold) => self.store_request(&backend, request, hold).await,
+                Err(error) => Err(BackendError::clone(error)),
+            };
+            if clock.now().saturating_since(started_at) > ttl + RESPONSE_MARGIN {
+                return Err(match stored {
+                    Ok(()) => EngineError::BreakUnanswered {
+                        key: request.key.clone(),
+                    },
+                    Err(error) => backend.wrap_error(clock.now(), error.into()),
+                });
+            }
+
+            clock.sleep(interval).await;
+            interval = MAX_POLL_INTERVAL.min(interval * 2);
+
+            let holds = self.read_breaks(&backend, CallClass::Admitted, request.key);
+            current = match holds.await {
+                Ok(holds) => {
+                    if let Some(found) = find_response(request, hold, stale_revision, &holds) {
+                        return Ok(found.clone());
+                    }
+                    let found = holds.into_iter().find(|other| other.id == hold.id);
+                    Ok(found.ok_or_else(|| EngineError::EndedBeforeBreak {
+                        key: request.key.clone(),
+                        has_expired: expires_at.is_some_and(|at| at <= clock.now()),
+                    })?)
+                }
+                Err(error) => Err(error),
+            };
+        }
+    }
+
+    /// Writes the request, unless the hold has one that awaits its response. That may be another
+    /// caller's, in which case a later poll writes this one.
+    async fn store_request(
+        &self,
+        backend: &Rc<PolicyBackend>,
+        request: BreakRequest<'_>,
+        hold: &BreakableHold,
+    ) -> Result<(), BackendError> {
+        let previous = hold.note.as_ref();
+        let Some(id) = hold
+            .id
+            .filter(|_| !previous.is_some_and(BreakNote::is_request))
+        else {
+            return Ok(());
+        };
+
+        let write = BreakWrite {
+            key: request.key.clone(),
+            hold: id,
+            note: BreakNote::request(previous, request.token, request.reason),
+        };
+        self.write_break(backend, CallClass::Admitted, &write).await
+    }
+
+    /// Calls [`pawl_lock::Backend::read_breaks`] as a query.
+    pub(crate) async fn read_breaks(
+        &self,
+        backend: &Rc<PolicyBackend>,
+        class: CallClass,
+        key: &Key,
+    ) -> Result<Vec<BreakableHold>, BackendError> {
+        let queried = key.clone();
+        let call = async move |client: Arc<dyn Backend>| client.read_breaks(&queried).await;
+        self.query(
+            backend,
+            class,
+            key,
+            BackendOperation::Break,
+            call,
+            |_| "read",
+        )
+        .await
+    }
+
+    /// Calls [`pawl_lock::Backend::write_break`] as a query.
+    pub(crate) async fn write_break(
+        &self,
+        backend: &Rc<PolicyBackend>,
+        class: CallClass,
+        write: &BreakWrite,
+    ) -> Result<(), BackendError> {
+        let written = write.clone();
+        let call = async move |client: Arc<dyn Backend>| client.write_break(&written).await;
+        self.query(
+            backend,
+            class,
+            &write.key,
+            BackendOperation::Break,
+            call,
+            |()| "written",
+        )
+        .await
+    }
+}
+
+/// Returns whether the token is in the hold's current range, or its sidecar has listed it.
+fn has_granted(hold: &BreakableHold, token: FencingToken) -> bool {
+    hold.token.contains(token) || hold.note.as_ref().is_some_and(|note| note.lists(token))
+}
+
+/// Keeps `max` leases: any with this token, and then the oldest. Returns how many it has removed.
+pub(crate) fn truncate_leases(
+    leases: &mut Vec<ReportedLease>,
+    token: FencingToken,
+    max: usize,
+) -> usize {
+    let removed = leases.len().saturating_sub(max);
+    leases.sort_by_key(|lease| (lease.token != token, Reverse(lease.held_for)));
+    leases.truncate(max);
+    removed
+}
+
+/// Returns the one of `holds` that has the response to a request to `asked`.
+fn find_response<'a>(
+    request: BreakRequest<'_>,
+    asked: &BreakableHold,
+    stale_revision: u32,
+    holds: &'a [BreakableHold],
+) -> Option<&'a BreakableHold> {
+    // A hold that has been released keeps only its token and its note.
+    let is_asked = |hold: &&BreakableHold| match hold.id {
+        Some(_) => hold.id == asked.id,
+        None => hold.token == asked.token,
+    };
+    let hold = holds.iter().find(is_asked)?;
+    let note = hold.note.as_ref()?;
+    let is_response =
+        !note.is_request() && note.token == request.token && note.revision > stale_revision;
+    is_response.then_some(hold)
+}
+
+/// Converts the response that a hold has into the caller's result.
+fn to_result(request: BreakRequest<'_>, hold: &BreakableHold) -> Result<BrokenLease, EngineError> {
+    let key = request.key.clone();
+    match hold.note.as_ref().map(|note| &note.message) {
+        Some(BreakMessage::Broken(broken)) => Ok(broken.clone()),
+        Some(BreakMessage::NotFound { leases, omitted }) if !leases.is_empty() => {
+            Err(EngineError::OtherLease {
+                key,
+                token: request.token,
+                leases: leases.clone(),
+                omitted: *omitted,
+            })
+        }
+        _ => Err(EngineError::NoLease { key }),
+    }
+}

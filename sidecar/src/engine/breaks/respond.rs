@@ -1,0 +1,144 @@
+//! Responds to the requests of other sidecars to break a lease (see [`pawl_lock::breaks`]).
+
+use std::{collections::VecDeque, rc::Rc, time::Duration};
+
+use pawl_lock::{
+    BackendError, FencingToken, HoldId, Key,
+    breaks::{BreakMessage, BreakNote, BreakWrite, MAX_REPORTED_LEASES, ReportedLease},
+};
+
+use super::request::{MAX_POLL_INTERVAL, truncate_leases};
+use crate::engine::{Engine, SlotId, backend::PolicyBackend, calls::window::CallClass};
+
+/// How long a hold stays at the backend after its response is written, so that this can be read.
+/// The release of a broken lease may be due at once, and the response would end with the hold.
+const RESPONSE_LIFETIME: Duration = MAX_POLL_INTERVAL.saturating_mul(5);
+/// How many responses are remembered.
+const MAX_RECENT_RESPONSES: usize = 64;
+
+/// Follows the backend's hints, one at a time. Never returns.
+pub(crate) async fn respond_to_breaks(engine: &Engine, backend: &Rc<PolicyBackend>) {
+    let mut recent = VecDeque::new();
+    loop {
+        let key = backend.break_hints.next().await;
+
+        // The hold's next renewal repeats the hint.
+        if let Err(error) = respond(engine, backend, &key, &mut recent).await {
+            tracing::debug!(%error, "failed to respond to a request to break a lease");
+        }
+    }
+}
+
+/// Reads the request that a hint has announced, executes it, and stores the response. A hint alone
+/// ends no lease (invariant: Mutual exclusion).
+async fn respond(
+    engine: &Engine,
+    backend: &Rc<PolicyBackend>,
+    key: &Key,
+    recent: &mut VecDeque<BreakWrite>,
+) -> Result<(), BackendError> {
+    if own_hold(engine, backend, key).is_none() {
+        return Ok(());
+    }
+    let holds = engine.read_breaks(backend, CallClass::Admitted, key);
+    let holds = holds.await?;
+
+    // The slot may have another hold by now.
+    let Some((slot, hold)) = own_hold(engine, backend, key) else {
+        return Ok(());
+    };
+    let stored = holds.into_iter().find(|stored| stored.id == Some(hold));
+    let Some((stored_token, request)) = stored.and_then(|it| Some((it.token, it.note?))) else {
+        return Ok(());
+    };
+    let BreakMessage::Request { reason } = &request.message else {
+        return Ok(());
+    };
+
+    let mut earlier = recent
+        .iter()
+        .filter(|it| it.hold == hold)
+        .map(|it| &it.note);
+    let repeated = earlier.clone().find(|note| responds_to(note, &request));
+    let message = if let Some(repeated) = repeated {
+        repeated.message.clone()
+    } else {
+        // Any other lease may have been granted after the request was stored.
+        let predates_request = request.token == stored_token.first()
+            || earlier.any(|note| note.revision < request.revision && note.lists(request.token));
+        let reason = predates_request.then_some(reason.as_str());
+        execute(engine, backend, (slot, key), request.token, reason)
+    };
+    let response = BreakWrite {
+        key: key.clone(),
+        hold,
+        note: request.response(message),
+    };
+    if !recent.contains(&response) {
+        recent.truncate(MAX_RECENT_RESPONSES - 1);
+        recent.push_front(response.clone());
+    }
+
+    let written = engine.write_break(backend, CallClass::Completion, &response);
+    let written = written.await;
+
+    if matches!(response.note.message, BreakMessage::Broken(_)) {
+        let read_by = engine.clock().now().saturating_add(RESPONSE_LIFETIME);
+        engine.state().postpone_release(slot, read_by);
+    }
+    written
+}
+
+/// Returns whether an earlier response of the hold also answers `request`.
+///
+/// That response may not have been stored, or another caller's request may have replaced it before
+/// it was read. A second execution would not find the broken lease, or would list later ones.
+fn responds_to(earlier: &BreakNote, request: &BreakNote) -> bool {
+    let is_broken = matches!(earlier.message, BreakMessage::Broken(_));
+    earlier.token == request.token && (is_broken || earlier.revision > request.revision)
+}
+
+fn own_hold(engine: &Engine, backend: &PolicyBackend, key: &Key) -> Option<(SlotId, HoldId)> {
+    let slot = *backend.slots.borrow().get(key)?;
+    let hold = engine.state().slots.get(slot)?.slot.hold_id()?;
+    Some((slot, hold))
+}
+
+/// Seals the slot's hold, and breaks its lease with this token. If there is no such lease, or no
+/// `reason` to break it, this lists the leases instead. Returns the response.
+fn execute(
+    engine: &Engine,
+    backend: &Rc<PolicyBackend>,
+    (slot, key): (SlotId, &Key),
+    token: FencingToken,
+    reason: Option<&str>,
+) -> BreakMessage {
+    let now = engine.clock().now();
+    let mut state = engine.state();
+    state.slots.seal_hold(slot);
+    state.settle(now);
+
+    let mut leases: Vec<ReportedLease> = state
+        .lease_summaries(now, slot)
+        .map(|(_, lease)| ReportedLease {
+            owner: lease.owner,
+            token: lease.token,
+            held_for: lease.held_for,
+        })
+        .collect();
+
+    if let Some(reason) = reason
+        && leases.iter().any(|lease| lease.token == token)
+    {
+        // The write may wait in its queue for one timeout, and then take another.
+        let written_by = now.saturating_add(backend.call_timeout() * 2);
+        state.postpone_release(slot, written_by.saturating_add(RESPONSE_LIFETIME));
+        if let Ok(mut broken) = state.break_lease(now, backend, key, token, reason) {
+            broken.free_in = broken.free_in.max(RESPONSE_LIFETIME);
+            return BreakMessage::Broken(broken);
+        }
+    }
+
+    let omitted = truncate_leases(&mut leases, token, MAX_REPORTED_LEASES);
+    BreakMessage::NotFound { leases, omitted }
+}

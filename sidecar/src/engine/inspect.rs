@@ -1,0 +1,5 @@
+//! Reports who holds and waits for keys. Nothing here changes a lock.
+
+mod key;
+pub(super) mod list_keys;
+mod overview;

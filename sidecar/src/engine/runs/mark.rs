@@ -1,0 +1,295 @@
+//! Reads and changes the [marks](pawl_lock::mark) of keys. [`super::once`] acquires the leases
+//! whose runs they record.
+
+use std::{rc::Rc, sync::Arc, time::Duration};
+
+use pawl_lock::{
+    Backend, Instant, Key, LossReason, Occurrence,
+    backend::{CallOutcome, RetryAdvice},
+    mark::{LastSuccess, Mark, MarkChange, MarkRequest, MarkResponse},
+    slot::SlotEvent,
+};
+
+use crate::{
+    engine::{
+        AcquireOptions, Engine, EngineError, LeaseId, Policy,
+        backend::PolicyBackend,
+        calls::{query::Query, window::CallClass},
+        leases::ended::LeaseEnd,
+        options::check_keep,
+        waiters::grant::UndeliveredLease,
+    },
+    metrics::BackendOperation,
+};
+
+/// The delay before the first retry of a failed mark call.
+const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
+
+/// The maximum delay between retries of a failed mark call.
+const MAX_BACKOFF: Duration = Duration::from_secs(1);
+
+impl Engine {
+    /// Marks the run of a lease as done, and releases the lease. Succeeds once the backend has
+    /// stored the mark. Repeating a successful call also succeeds. `keep` overrides the value that
+    /// the acquire specified.
+    ///
+    /// This method is not cancel safe. If the future is dropped, the mark may be written while the
+    /// lease stays active.
+    ///
+    /// # Errors
+    /// * [`EngineError::Lost`], [`EngineError::Released`] or [`EngineError::UnknownLease`] if the
+    ///   lease is not active.
+    /// * [`EngineError::NotOnce`] if the lease does not belong to a run, or
+    ///   [`EngineError::Invalid`] if `keep` is out of range. The lease is not released.
+    /// * [`EngineError::Backend`] if the backend has not responded by the lease's deadline. The
+    ///   mark may have been written. The lease is not released, so the call can be retried.
+    pub async fn mark_done(&self, id: &LeaseId, keep: Option<Duration>) -> Result<(), EngineError> {
+        let Ok(lease) = self.get_lease(id) else {
+            // The lease has ended, but its keys may still be reserved for the owner.
+            let _ = self.release(id).await;
+            return self
+                .state()
+                .leases
+                .ended
+                .ensure_ended_as(id, LeaseEnd::Done);
+        };
+        let (backend, pending, history) = {
+            let mut state = self.state();
+            let lease = state.leases.get_mut(id)?;
+            let pending = lease.mark.as_deref_mut().ok_or(EngineError::NotOnce)?;
+            pending.is_requested = true;
+            (Rc::clone(&lease.backend), pending.clone(), lease.history)
+        };
+
+        let request = MarkRequest {
+            key: lease.grants[0].key.clone(),
+            hold: pending.hold,
+            token: lease.grants[0].token,
+            change: MarkChange::Add {
+                keep: check_keep(&pending.occurrence, keep.unwrap_or(pending.keep))?,
+                occurrence: pending.occurrence.clone(),
+                owner: lease.owner.clone(),
+            },
+        };
+        let retry_until = lease.deadline.instant();
+        let response = self.change_mark(&backend, &request, retry_until).await?;
+
+        let end = match response {
+            MarkResponse::Applied => LeaseEnd::Done,
+            MarkResponse::NotOwner => LeaseEnd::Lost(LossReason::NotOwner),
+        };
+
+        // The backend's response decides the result, even if the lease has ended in the meantime.
+        // Only a concurrent retry of this call that has already succeeded takes precedence.
+        match self.begin_end(id, end, SlotEvent::Release) {
+            Ok(Some(sent)) => sent.await,
+            Ok(None) => {}
+            Err(_) => {
+                let now = self.clock().now();
+                let leases = &mut self.state().leases;
+                if end == LeaseEnd::Done && leases.ended.ensure_ended_as(id, end).is_err() {
+                    let occurrence = &pending.occurrence;
+                    let log = &mut leases.history;
+                    log.record_late_mark(now, &lease, occurrence, history.is_listed);
+                }
+                leases.ended.overrule(now, *id, end);
+            }
+        }
+        self.state()
+            .leases
+            .ended
+            .ensure_ended_as(id, LeaseEnd::Done)
+    }
+
+    /// Removes `occurrence` from a key's mark, or else the whole mark, so that those runs can be
+    /// repeated. Returns how many of them were done.
+    ///
+    /// The mark is removed under a lease of its own, so the call waits for a run in progress, for
+    /// up to `wait`. Dropping the future releases that lease, and the mark may have been removed.
+    ///
+    /// # Errors
+    /// Returns the errors of [`Engine::acquire`], and [`EngineError::NotForgotten`] if the backend
+    /// no longer had the hold. After [`EngineError::Backend`], the mark may have been removed.
+    pub async fn forget(
+        &self,
+        policy: &Rc<Policy>,
+        key: Key,
+        occurrence: Option<Occurrence>,
+        wait: Option<Duration>,
+    ) -> Result<usize, EngineError> {
+        let started = self.clock().now();
+        let wait = wait.unwrap_or(policy.serving_backend()?.settings().wait);
+        let options = AcquireOptions {
+            wait: Some(wait),
+            // Forgetting is not a run, so the policy's `minHold` must not delay the next one.
+            min_hold: Some(Duration::ZERO),
+            ..AcquireOptions::default()
+        };
+        let lease = self.acquire(policy, key.clone(), options).await?;
+
+        let id = lease.lease_id;
+        let _release_on_error = UndeliveredLease::new(self, id);
+        let not_forgotten = || EngineError::NotForgotten { key: key.clone() };
+        let backend = Rc::clone(&self.state().leases.get(&id)?.backend);
+        // Otherwise a delayed request could remove the mark of a run that the same hold serves.
+        let hold = self.state().seal(&id, Duration::ZERO);
+
+        let request = MarkRequest {
+            key: key.clone(),
+            hold: hold.ok_or_else(not_forgotten)?,
+            token: lease.grants[0].token,
+            change: occurrence
+                .clone()
+                .map_or(MarkChange::Forget, MarkChange::ForgetOccurrence),
+        };
+        let retry_until = lease.deadline.instant().min(started.saturating_add(wait));
+        let read = || read_mark(&key, occurrence.as_ref());
+        let mark = self
+            .call_with_retries(
+                &backend,
+                CallClass::Admitted,
+                &key,
+                read,
+                |_| "ok",
+                retry_until,
+            )
+            .await?;
+        let response = self.change_mark(&backend, &request, retry_until).await?;
+
+        // As in `mark_done`, the backend's response decides the result.
+        let _ = self.release(&id).await;
+
+        if response == MarkResponse::NotOwner {
+            return Err(not_forgotten());
+        }
+
+        let occurrences = mark.map_or(0, |mark| match occurrence {
+            Some(_) => usize::from(mark.is_done),
+            None => mark.occurrence_count,
+        });
+        tracing::warn!(
+            policy = %policy.name(),
+            key = self.state().leases.history.format_key(&key),
+            occurrence = occurrence.as_ref().map(Occurrence::as_str),
+            occurrences,
+            "removed the mark of a key on request"
+        );
+        Ok(occurrences)
+    }
+
+    /// Returns the newest successful run of a key, or `None` if the key has no mark. This changes
+    /// nothing at the backend, and is not retried.
+    ///
+    /// # Errors
+    /// Returns the same errors as [`Engine::inspect`].
+    pub async fn last_success(
+        &self,
+        policy: &Policy,
+        key: &Key,
+    ) -> Result<Option<LastSuccess>, EngineError> {
+        let backend = policy.serving_backend()?;
+        backend.settings().check_key_or_base_allowed(key)?;
+
+        backend.check_load(self.clock().now())?;
+
+        let call = read_mark(key, None);
+        let operation = BackendOperation::Mark;
+        let mark = self
+            .query(&backend, CallClass::New, key, operation, call, |_| "ok")
+            .await
+            .map_err(|error| backend.wrap_error(self.clock().now(), error.into()))?;
+        Ok(mark.map(|mark| mark.last_success))
+    }
+
+    /// Reads a key's mark, and returns the error for the caller of `occurrence` if that is done.
+    pub(crate) async fn check_done(
+        &self,
+        backend: &Rc<PolicyBackend>,
+        class: CallClass,
+        key: &Key,
+        occurrence: &Occurrence,
+        retry_until: Instant,
+    ) -> Result<Option<EngineError>, EngineError> {
+        let call = || read_mark(key, Some(occurrence));
+        let summarize = |mark: &Option<Mark>| match mark {
+            Some(Mark { is_done: true, .. }) => "done",
+            _ => "not_done",
+        };
+        let mark = self
+            .call_with_retries(backend, class, key, call, summarize, retry_until)
+            .await?;
+
+        let done = mark.filter(|mark| mark.is_done);
+        Ok(done.map(|mark| EngineError::Done {
+            key: key.clone(),
+            occurrence: occurrence.clone(),
+            run: Some(mark.last_success).filter(|newest| newest.occurrence == *occurrence),
+        }))
+    }
+
+    async fn change_mark(
+        &self,
+        backend: &Rc<PolicyBackend>,
+        request: &MarkRequest,
+        retry_until: Instant,
+    ) -> Result<MarkResponse, EngineError> {
+        let call = || {
+            let request = request.clone();
+            async move |client: Arc<dyn Backend>| client.change_mark(&request).await
+        };
+        let summarize = |response: &MarkResponse| match (response, &request.change) {
+            (MarkResponse::Applied, MarkChange::Add { .. }) => "written",
+            (MarkResponse::Applied, _) => "forgotten",
+            (MarkResponse::NotOwner, _) => "not_owner",
+        };
+        let class = match request.change {
+            MarkChange::Add { .. } => CallClass::Completion,
+            MarkChange::Forget | MarkChange::ForgetOccurrence(_) => CallClass::Admitted,
+        };
+        self.call_with_retries(backend, class, &request.key, call, summarize, retry_until)
+            .await
+    }
+
+    /// Makes a call for a mark. Retries transient errors with a backoff, as long as the next try
+    /// would start before `retry_until`. The outcome of the final error is unknown if that of any
+    /// try was.
+    async fn call_with_retries<T: 'static, Q: Query<T>>(
+        &self,
+        backend: &Rc<PolicyBackend>,
+        class: CallClass,
+        key: &Key,
+        call: impl Fn() -> Q,
+        summarize: impl Fn(&T) -> &'static str,
+        retry_until: Instant,
+    ) -> Result<T, EngineError> {
+        let mut backoff = INITIAL_BACKOFF;
+        let mut outcome = CallOutcome::NotApplied;
+
+        loop {
+            let operation = BackendOperation::Mark;
+            let attempt = self.query(backend, class, key, operation, call(), &summarize);
+            let error = match attempt.await {
+                Ok(response) => return Ok(response),
+                Err(error) => error,
+            };
+
+            if error.outcome() == CallOutcome::Unknown {
+                outcome = CallOutcome::Unknown;
+            }
+            let has_time = self.clock().now().saturating_add(backoff) < retry_until;
+            if error.retry_advice() != RetryAdvice::Backoff || !has_time {
+                let error = error.with_outcome(outcome);
+                return Err(backend.wrap_error(self.clock().now(), error.into()));
+            }
+
+            self.clock().sleep(backoff).await;
+            backoff = (backoff * 2).min(MAX_BACKOFF);
+        }
+    }
+}
+
+fn read_mark(key: &Key, occurrence: Option<&Occurrence>) -> impl Query<Option<Mark>> + use<> {
+    let key = key.clone();
+    let occurrence = occurrence.cloned();
+    async move |client: Arc<dyn Backend>| client.read_mark(&key, occurrence.as_ref()).await
+}
