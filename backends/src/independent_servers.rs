@@ -119,7 +119,7 @@ impl IndependentServerDetector {
                  minutes later",
                 self.address
             );
-            Finding::fatal(status_reasons::INDEPENDENT_SERVERS, message)
+            Finding::distrusting_holds(status_reasons::INDEPENDENT_SERVERS, message)
         })
     }
 

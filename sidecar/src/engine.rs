@@ -52,13 +52,14 @@ pub use leases::{get::AttachGuard, owner_liveness::ConnectionGuard, renew::Renew
 pub use options::{AcquireKeys, AcquireOptions, MAX_KEYS, OnceOptions};
 pub use policies::apply::{ApplyResult, WITHDRAWAL_TIMEOUT};
 pub use policy::Policy;
-pub use settings::{BackendConfig, BackendOpener, OpenError, PolicyOrigin, PolicySettings};
+pub use settings::{
+    BackendConfig, BackendOpener, OpenError, OpenedBackend, PolicyOrigin, PolicySettings,
+};
 pub use shutdown::{OnTerm, ShutdownOptions};
 pub use status::{PolicyFileError, StatusBoard};
 pub use waiters::handle::WaiterHandle;
 
 use crate::metrics::Metrics;
-use calls::query::OrphanedQueries;
 use state::EngineState;
 use status::StatusReporter;
 use wakeups::Wakeups;
@@ -79,6 +80,7 @@ mod policies;
 mod policy;
 mod runs;
 mod settings;
+mod shared_state;
 mod shutdown;
 mod slots;
 mod state;
@@ -111,7 +113,6 @@ struct EngineInner {
     metrics: Metrics,
     wakeups: Arc<Wakeups>,
     state: RefCell<EngineState>,
-    orphaned_queries: OrphanedQueries,
     reporter: RefCell<StatusReporter>,
     /// Whether the published status is out of date.
     is_status_stale: Cell<bool>,
@@ -179,7 +180,6 @@ impl Engine {
                 metrics,
                 wakeups,
                 state: RefCell::new(state),
-                orphaned_queries: OrphanedQueries::default(),
                 reporter: RefCell::new(reporter),
                 is_status_stale: Cell::new(true),
             }),

@@ -460,6 +460,9 @@ pub struct Finding {
     pub reason: &'static str,
     /// Whether the backend refuses to grant locks while the finding persists.
     pub is_fatal: bool,
+    /// Whether even the holds that the sidecar already has, such as retained ones, must serve no
+    /// new lease. Only a fatal finding says so.
+    pub distrusts_holds: bool,
     /// A sentence that describes the problem and how to fix it. It must not contain secrets.
     pub message: String,
     /// When the recovery pause is expected to end, if the finding reports one.
@@ -472,6 +475,7 @@ impl Finding {
         Self {
             reason,
             is_fatal: false,
+            distrusts_holds: false,
             message: message.into(),
             recovers_at: None,
         }
@@ -482,6 +486,14 @@ impl Finding {
         Self {
             is_fatal: true,
             ..Self::warning(reason, message)
+        }
+    }
+
+    /// Creates a fatal finding under which a hold does not prove that nobody else has its key.
+    pub fn distrusting_holds(reason: &'static str, message: impl Into<String>) -> Self {
+        Self {
+            distrusts_holds: true,
+            ..Self::fatal(reason, message)
         }
     }
 

@@ -188,7 +188,7 @@ impl From<Vec<Key>> for AcquireKeys {
 /// policy's default ttl is below the backend's minimum, the default is the lower bound instead.
 pub(super) fn check_ttl(ttl: Duration, backend: &PolicyBackend) -> Result<Ttl, EngineError> {
     let settings = backend.shared.settings.borrow();
-    let backend_min = backend.opened.profile.min_ttl.max(Ttl::MIN);
+    let backend_min = backend.client.profile.min_ttl.max(Ttl::MIN);
     let min_ttl = backend_min.min(settings.ttl).as_duration();
 
     let limit = ("lease.maxTtl", settings.max_ttl.as_duration());

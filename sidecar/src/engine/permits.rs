@@ -98,16 +98,15 @@ impl Engine {
 
         let backend = self.state().serving_backend(policy)?;
         let started_at = self.clock().now();
-        backend.check_load(started_at)?;
         self.state()
-            .admit(started_at, &backend, std::iter::once(&base))?;
+            .admit(started_at, &backend, &options, std::iter::once(&base))?;
 
         let place = Rc::default();
         let acquire = PermitAcquire {
             engine: self.clone(),
             policy: Rc::clone(policy),
             metrics: Rc::clone(&backend.shared.metrics),
-            expiry: backend.opened.profile.expiry,
+            expiry: backend.client.profile.expiry,
             count,
             keys,
             options,

@@ -69,7 +69,7 @@ impl Policy {
     pub fn backend_name(&self) -> &'static str {
         let state = self.state.borrow();
         match state.phase.backend() {
-            Some(backend) => backend.opened.profile.name,
+            Some(backend) => backend.client.profile.name,
             None => match state.settings.backend.spec.selected() {
                 Some(chosen) => chosen.kind().as_str(),
                 None => "none",
@@ -81,7 +81,7 @@ impl Policy {
     pub fn safety_class(&self) -> Option<SafetyClass> {
         let state = self.state.borrow();
         let backend = state.phase.backend()?;
-        Some(backend.opened.client.safety_class())
+        Some(backend.client.safety_class())
     }
 
     pub(crate) fn state(&self) -> &RefCell<PolicyState> {

@@ -8,13 +8,14 @@ use pawl_lock::{
     backend::RemoteWaiter,
     lease::{LeaseState, LockMode},
     name::HoldIdGenerator,
-    slot::{BackendCall, Slot, SlotAction, SlotEvent, WaiterId},
+    slot::{BackendCall, CallId, CallResponse, Slot, SlotAction, SlotEvent, WaiterId},
 };
 use slotmap::SlotMap;
 
 use super::{
     EngineError, IdMap, LeaseId, LimitKind, SlotId,
     backend::PolicyBackend,
+    calls::executor::CallingSlots,
     timers::{TimerKind, TimerQueue},
     wakeups::Wakeups,
 };
@@ -45,7 +46,7 @@ pub(crate) struct SlotEntry {
     /// Whether the slot had no users at its last cleanup. It ensures that
     /// [`SlotTable::handle_unused`] runs only once each time the last user leaves.
     had_no_users: bool,
-    /// Whether the slot is listed in [`PolicyBackend::spare_slots`] as a candidate for eviction.
+    /// Whether the slot is listed in [`SlotIndex::spare`](super::backend::SlotIndex::spare) as a candidate for eviction.
     is_spare: bool,
 }
 
@@ -157,7 +158,7 @@ impl SlotTable {
         let max_held = backend.shared.settings.borrow().max_held as usize;
         let room = max_held.saturating_sub(backend.shared.active_slots.get());
         let is_unused = |key: &&Key| {
-            let existing = backend.slots.borrow().get(*key).copied();
+            let existing = backend.slots.get(*key);
             let entry = existing.and_then(|id| self.get(id));
             entry.is_none_or(|entry| entry.usage.has_no_users())
         };
@@ -176,13 +177,13 @@ impl SlotTable {
         key: Key,
         timers: &mut TimerQueue,
     ) -> Result<SlotId, EngineError> {
-        if let Some(id) = backend.slots.borrow().get(&key) {
+        if let Some(id) = backend.slots.by_key.borrow().get(&key) {
             return Ok(*id);
         }
 
         let max_held = backend.shared.settings.borrow().max_held as usize;
         // A new slot is needed. If there is no room, try to evict a spare one.
-        if backend.slots.borrow().len() >= max_held || self.len() >= self.max_slots {
+        if backend.slots.by_key.borrow().len() >= max_held || self.len() >= self.max_slots {
             self.evict_spare(backend, timers);
         }
         if self.len() >= self.max_slots {
@@ -208,8 +209,8 @@ impl SlotTable {
             is_spare: false,
         });
 
-        backend.slots.borrow_mut().insert(key, id);
-        backend.record_use();
+        backend.slots.by_key.borrow_mut().insert(key, id);
+        backend.client.usage.record();
         id
     }
 
@@ -220,7 +221,7 @@ impl SlotTable {
 
     /// Queues an event for every slot of a backend.
     pub(crate) fn push_all(&mut self, backend: &PolicyBackend, event: impl Fn() -> SlotEvent) {
-        for slot in backend.slots.borrow().values() {
+        for slot in backend.slots.by_key.borrow().values() {
             self.push(*slot, event());
         }
     }
@@ -349,13 +350,6 @@ impl SlotTable {
         }
     }
 
-    /// See [`Slot::record_delayed_call`].
-    pub(crate) fn record_delayed_call(&mut self, now: Instant, id: SlotId, call: &mut BackendCall) {
-        if let Some(entry) = self.entries.get_mut(id) {
-            entry.slot.record_delayed_call(now, call);
-        }
-    }
-
     /// Handles a slot whose last user has left. The slot is drained if the sidecar is shutting down
     /// or its backend is retiring. Otherwise it becomes *spare*, a candidate for eviction.
     fn handle_unused(&mut self, id: SlotId, is_draining: bool) {
@@ -370,7 +364,7 @@ impl SlotTable {
             self.push(id, SlotEvent::Drain(LossReason::PolicyRemoved));
         } else if !entry.is_spare {
             entry.is_spare = true;
-            backend.spare_slots.borrow_mut().push_back(id);
+            backend.slots.spare.borrow_mut().push_back(id);
         }
     }
 
@@ -379,7 +373,7 @@ impl SlotTable {
     /// being dropped.
     fn evict_spare(&mut self, backend: &PolicyBackend, timers: &mut TimerQueue) {
         loop {
-            let Some(id) = backend.spare_slots.borrow_mut().pop_front() else {
+            let Some(id) = backend.slots.spare.borrow_mut().pop_front() else {
                 return;
             };
             let Some(entry) = self.entries.get_mut(id) else {
@@ -472,13 +466,13 @@ impl SlotTable {
         }
 
         let backend = &entry.backend;
-        backend.slots.borrow_mut().remove(&entry.key);
+        backend.slots.by_key.borrow_mut().remove(&entry.key);
 
         // The spare list still contains this id. Purge stale ids once they make up most of the
         // list.
         if entry.is_spare {
-            let mut spare = backend.spare_slots.borrow_mut();
-            if spare.len() > 2 * backend.slots.borrow().len() + SPARE_LIST_SLACK {
+            let mut spare = backend.slots.spare.borrow_mut();
+            if spare.len() > 2 * backend.slots.by_key.borrow().len() + SPARE_LIST_SLACK {
                 spare.retain(|id| self.entries.contains_key(*id));
             }
         }
@@ -489,8 +483,8 @@ impl SlotTable {
     /// Queues a backend for [`Self::take_emptied`] if it is retiring or replaced, and has no slots
     /// left.
     pub(crate) fn queue_close_if_empty(&mut self, backend: &PolicyBackend) {
-        let is_ending = backend.shared.is_retiring.get() || backend.is_replaced.get();
-        if is_ending && backend.slots.borrow().is_empty() {
+        let is_ending = backend.shared.is_retiring.get() || backend.is_replaced();
+        if is_ending && backend.slots.is_empty() {
             self.emptied_policies.push(backend.settings().name.clone());
             self.wakeups.driver.wake();
         }
@@ -499,6 +493,22 @@ impl SlotTable {
     /// Takes the names of the policies whose backend is retiring and has no slots left.
     pub(crate) fn take_emptied(&mut self) -> Vec<PolicyName> {
         std::mem::take(&mut self.emptied_policies)
+    }
+}
+
+impl CallingSlots for SlotTable {
+    fn hold_deadline(&self, slot: SlotId) -> Option<Instant> {
+        self.get(slot)?.slot.hold_deadline().map(Deadline::instant)
+    }
+
+    fn record_delayed_call(&mut self, now: Instant, slot: SlotId, call: &mut BackendCall) {
+        if let Some(entry) = self.entries.get_mut(slot) {
+            entry.slot.record_delayed_call(now, call);
+        }
+    }
+
+    fn push_response(&mut self, slot: SlotId, call: CallId, response: CallResponse) {
+        self.push(slot, SlotEvent::CallFinished { call, response });
     }
 }
 

@@ -1,9 +1,8 @@
 //! The engine's state. Its core is three tables, [`WaiterTable`], [`LeaseTable`] and [`SlotTable`],
 //! each of which maintains its own counters.
 //!
-//! The tables do not refer to each other. Logic that spans several of them lives in
-//! [`operations`](super::operations) and [`driver`](super::driver). That logic queues events for
-//! the slots, and then calls [`EngineState::settle`] to deliver them.
+//! The tables do not refer to each other. Logic that spans several of them queues events for the
+//! slots, and then calls [`EngineState::settle`] to deliver them.
 
 use std::{collections::BTreeMap, rc::Rc, sync::Arc};
 
@@ -14,7 +13,7 @@ use super::{
     EngineError, EngineLimits, SlotId,
     backend::PolicyBackend,
     breaks::postponed_releases::PostponedRelease,
-    calls::in_flight::CallTable,
+    calls::executor::CallExecutor,
     leases::table::LeaseTable,
     policy::Policy,
     shutdown::OnTerm,
@@ -40,9 +39,7 @@ pub(crate) struct EngineState {
     pub(crate) slots: SlotTable,
     pub(crate) broadcasts: BroadcastQueue,
     pub(crate) timers: TimerQueue,
-    pub(crate) calls: CallTable,
-    /// The backends whose [`CallQueues`](call_queues::CallQueues) have queued calls.
-    pub(crate) congested_backends: Vec<Rc<PolicyBackend>>,
+    pub(crate) calls: CallExecutor,
     /// Backends that were just opened. The driver starts a supervisor for each.
     pub(crate) new_backends: Vec<Rc<PolicyBackend>>,
     /// The slots whose holds must stay at the backend, because they carry the response to a break.
@@ -83,8 +80,7 @@ impl EngineState {
             slots: SlotTable::new(limits.keys, Arc::clone(&wakeups)),
             broadcasts: BroadcastQueue::default(),
             timers: TimerQueue::new(Arc::clone(&wakeups)),
-            calls: CallTable::new(Arc::clone(&wakeups)),
-            congested_backends: Vec::new(),
+            calls: CallExecutor::new(Arc::clone(&wakeups)),
             new_backends: Vec::new(),
             postponed_releases: BTreeMap::new(),
             lifecycle: EngineLifecycle::Serving,

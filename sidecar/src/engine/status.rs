@@ -267,7 +267,7 @@ impl StatusReporter {
             .iter()
             .find(|file_error| file_error.policy.as_deref() == Some(policy.name().as_str()));
         let health = backend.map_or_else(BackendHealth::default, |backend| {
-            backend.health.borrow().clone()
+            backend.health.borrow().latest.clone()
         });
 
         let to_report = |finding: &pawl_lock::backend::Finding| FindingReport {

@@ -8,6 +8,50 @@ use pawl_lock::{
     backend::{ErrorCategory, Finding},
 };
 
+/// What the health checks of a backend have found.
+#[derive(Debug)]
+pub(crate) struct HealthRecord {
+    pub(crate) latest: BackendHealth,
+    /// Whether hints worked at the last check that did not fail. True before the first one.
+    ///
+    /// Among other things, hints tell this sidecar that another one is waiting for a key that it
+    /// retains. They do not work through a connection pooler, or without permission to publish and
+    /// subscribe.
+    pub(crate) delivers_hints: bool,
+    /// The error for all requests, if the last check that did not fail found that not even the
+    /// existing holds may serve new leases. The backend cannot refuse those, as they need no call.
+    pub(crate) refusal: Option<BackendError>,
+}
+
+impl Default for HealthRecord {
+    fn default() -> Self {
+        Self {
+            latest: BackendHealth::Unknown,
+            delivers_hints: true,
+            refusal: None,
+        }
+    }
+}
+
+impl HealthRecord {
+    /// Stores the result of a check, and returns the previous one.
+    pub(crate) fn update(&mut self, health: BackendHealth) -> BackendHealth {
+        if let BackendHealth::Ready(findings) | BackendHealth::Unsafe(findings) = &health {
+            let no_hint_reasons = [reasons::HINTS_FORBIDDEN, reasons::POOLER_DETECTED];
+            self.delivers_hints = !findings
+                .iter()
+                .any(|it| no_hint_reasons.contains(&it.reason));
+
+            let finding = findings.iter().find(|finding| finding.distrusts_holds);
+            self.refusal = finding.map(|finding| {
+                BackendError::not_applied(ErrorCategory::Unsafe, finding.message.clone())
+                    .with_reason(finding.reason)
+            });
+        }
+        std::mem::replace(&mut self.latest, health)
+    }
+}
+
 /// The result of a backend's last health check.
 #[derive(Clone, PartialEq, Eq, Debug, Default)]
 pub(crate) enum BackendHealth {
@@ -70,29 +114,6 @@ impl BackendHealth {
     pub(crate) fn recovers_at(&self) -> Option<Instant> {
         let mut findings = self.findings().iter();
         findings.find_map(|finding| finding.recovers_at)
-    }
-
-    /// Returns the error for all requests, if not even the existing holds may serve new leases. The
-    /// backend cannot refuse those leases, because they need no call.
-    pub(crate) fn refusal(&self) -> Option<BackendError> {
-        let mut findings = self.findings().iter();
-        let finding = findings.find(|finding| finding.reason == reasons::INDEPENDENT_SERVERS)?;
-        let error = BackendError::not_applied(ErrorCategory::Unsafe, finding.message.clone());
-        Some(error.with_reason(finding.reason))
-    }
-
-    /// Returns whether the backend delivers hints. Among other things, hints tell this sidecar that
-    /// another one is waiting for a key that it retains. Hints do not work through a connection
-    /// pooler, or without permission to publish and subscribe. Returns `None` if there has been no
-    /// check, or if it has failed.
-    pub(crate) fn delivers_hints(&self) -> Option<bool> {
-        let (Self::Ready(findings) | Self::Unsafe(findings)) = self else {
-            return None;
-        };
-
-        let no_hint_reasons = [reasons::HINTS_FORBIDDEN, reasons::POOLER_DETECTED];
-        let forbids_hints = |finding: &Finding| no_hint_reasons.contains(&finding.reason);
-        Some(!findings.iter().any(forbids_hints))
     }
 
     /// Returns all findings of the check, including those that are not fatal.

@@ -3,7 +3,12 @@
 
 use pawl_lock::{Instant, slot::BackendCall};
 
-use crate::engine::{SlotId, calls::queues::RequestedCall, state::EngineState, timers::TimerKind};
+use crate::engine::{
+    SlotId,
+    calls::{call::RequestedCall, executor::CallingSlots},
+    state::EngineState,
+    timers::TimerKind,
+};
 
 /// Until when a slot's release has to wait.
 #[derive(Debug, Default)]

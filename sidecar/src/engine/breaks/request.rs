@@ -1,11 +1,11 @@
 //! Asks another sidecar to break one of its leases, through the backend (see
-//! [`pawl_lock::breaks`]). `driver/break_responder.rs` has the other side.
+//! [`pawl_lock::breaks`]). [`super::respond`] has the other side.
 
-use std::{cmp::Reverse, rc::Rc, sync::Arc, time::Duration};
+use std::{cmp::Reverse, rc::Rc, time::Duration};
 
 use futures::{StreamExt as _, stream};
 use pawl_lock::{
-    Backend, BackendError, FencingToken, HoldId, Instant, Key,
+    FencingToken, HoldId, Instant, Key,
     breaks::{
         BreakMessage, BreakNote, BreakWrite, BreakableHold, BrokenLease, ReportedLease,
         is_older_than,
@@ -13,9 +13,8 @@ use pawl_lock::{
     lease::LockMode,
 };
 
-use crate::{
-    engine::{Engine, EngineError, Policy, backend::PolicyBackend, calls::window::CallClass},
-    metrics::BackendOperation,
+use crate::engine::{
+    Engine, EngineError, Policy, backend::PolicyBackend, calls::window::CallClass,
 };
 
 /// The first interval between two reads of the note. A sidecar that gets a hint responds at once.
@@ -58,7 +57,6 @@ impl Engine {
     ) -> Result<BrokenLease, EngineError> {
         let backend = self.state().serving_backend(policy)?;
         backend.settings().check_key_or_base_allowed(key)?;
-        backend.check_load(self.clock().now())?;
         let request = BreakRequest {
             policy,
             key,
@@ -67,8 +65,10 @@ impl Engine {
             received_at: self.clock().now(),
         };
 
-        let holds = self.read_breaks(&backend, CallClass::New, key).await;
-        let holds = holds.map_err(|error| backend.wrap_error(self.clock().now(), error.into()))?;
+        let holds = self
+            .query(&backend.client, CallClass::New)
+            .read_breaks(key)
+            .await?;
         let own_holds: Vec<HoldId> = backend
             .slots_of(key)
             .filter_map(|slot| self.state().slots.get(slot)?.slot.hold_id())
@@ -186,21 +186,23 @@ impl Engine {
 
             let stored = match &current {
                 Ok(hold) => self.store_request(&backend, request, hold).await,
-                Err(error) => Err(BackendError::clone(error)),
+                Err(error) => Err(EngineError::clone(error)),
             };
             if clock.now().saturating_since(started_at) > ttl + RESPONSE_MARGIN {
                 return Err(match stored {
                     Ok(()) => EngineError::BreakUnanswered {
                         key: request.key.clone(),
                     },
-                    Err(error) => backend.wrap_error(clock.now(), error.into()),
+                    Err(error) => error,
                 });
             }
 
             clock.sleep(interval).await;
             interval = MAX_POLL_INTERVAL.min(interval * 2);
 
-            let holds = self.read_breaks(&backend, CallClass::Admitted, request.key);
+            let holds = self
+                .query(&backend.client, CallClass::Admitted)
+                .read_breaks(request.key);
             current = match holds.await {
                 Ok(holds) => {
                     if let Some(found) = find_response(request, hold, stale_revision, &holds) {
@@ -224,7 +226,7 @@ impl Engine {
         backend: &Rc<PolicyBackend>,
         request: BreakRequest<'_>,
         hold: &BreakableHold,
-    ) -> Result<(), BackendError> {
+    ) -> Result<(), EngineError> {
         let previous = hold.note.as_ref();
         let Some(id) = hold
             .id
@@ -238,47 +240,9 @@ impl Engine {
             hold: id,
             note: BreakNote::request(previous, request.token, request.reason),
         };
-        self.write_break(backend, CallClass::Admitted, &write).await
-    }
-
-    /// Calls [`pawl_lock::Backend::read_breaks`] as a query.
-    pub(crate) async fn read_breaks(
-        &self,
-        backend: &Rc<PolicyBackend>,
-        class: CallClass,
-        key: &Key,
-    ) -> Result<Vec<BreakableHold>, BackendError> {
-        let queried = key.clone();
-        let call = async move |client: Arc<dyn Backend>| client.read_breaks(&queried).await;
-        self.query(
-            backend,
-            class,
-            key,
-            BackendOperation::Break,
-            call,
-            |_| "read",
-        )
-        .await
-    }
-
-    /// Calls [`pawl_lock::Backend::write_break`] as a query.
-    pub(crate) async fn write_break(
-        &self,
-        backend: &Rc<PolicyBackend>,
-        class: CallClass,
-        write: &BreakWrite,
-    ) -> Result<(), BackendError> {
-        let written = write.clone();
-        let call = async move |client: Arc<dyn Backend>| client.write_break(&written).await;
-        self.query(
-            backend,
-            class,
-            &write.key,
-            BackendOperation::Break,
-            call,
-            |()| "written",
-        )
-        .await
+        self.query(&backend.client, CallClass::Admitted)
+            .write_break(&write)
+            .await
     }
 }
 

@@ -3,12 +3,14 @@
 use std::{collections::VecDeque, rc::Rc, time::Duration};
 
 use pawl_lock::{
-    BackendError, FencingToken, HoldId, Key,
+    FencingToken, HoldId, Key,
     breaks::{BreakMessage, BreakNote, BreakWrite, MAX_REPORTED_LEASES, ReportedLease},
 };
 
 use super::request::{MAX_POLL_INTERVAL, truncate_leases};
-use crate::engine::{Engine, SlotId, backend::PolicyBackend, calls::window::CallClass};
+use crate::engine::{
+    Engine, EngineError, SlotId, backend::PolicyBackend, calls::window::CallClass,
+};
 
 /// How long a hold stays at the backend after its response is written, so that this can be read.
 /// The release of a broken lease may be due at once, and the response would end with the hold.
@@ -36,11 +38,13 @@ async fn respond(
     backend: &Rc<PolicyBackend>,
     key: &Key,
     recent: &mut VecDeque<BreakWrite>,
-) -> Result<(), BackendError> {
+) -> Result<(), EngineError> {
     if own_hold(engine, backend, key).is_none() {
         return Ok(());
     }
-    let holds = engine.read_breaks(backend, CallClass::Admitted, key);
+    let holds = engine
+        .query(&backend.client, CallClass::Admitted)
+        .read_breaks(key);
     let holds = holds.await?;
 
     // The slot may have another hold by now.
@@ -79,7 +83,9 @@ async fn respond(
         recent.push_front(response.clone());
     }
 
-    let written = engine.write_break(backend, CallClass::Completion, &response);
+    let written = engine
+        .query(&backend.client, CallClass::Completion)
+        .write_break(&response);
     let written = written.await;
 
     if matches!(response.note.message, BreakMessage::Broken(_)) {
@@ -99,7 +105,7 @@ fn responds_to(earlier: &BreakNote, request: &BreakNote) -> bool {
 }
 
 fn own_hold(engine: &Engine, backend: &PolicyBackend, key: &Key) -> Option<(SlotId, HoldId)> {
-    let slot = *backend.slots.borrow().get(key)?;
+    let slot = *backend.slots.by_key.borrow().get(key)?;
     let hold = engine.state().slots.get(slot)?.slot.hold_id()?;
     Some((slot, hold))
 }
@@ -131,7 +137,7 @@ fn execute(
         && leases.iter().any(|lease| lease.token == token)
     {
         // The write may wait in its queue for one timeout, and then take another.
-        let written_by = now.saturating_add(backend.call_timeout() * 2);
+        let written_by = now.saturating_add(backend.client.call_timeout() * 2);
         state.postpone_release(slot, written_by.saturating_add(RESPONSE_LIFETIME));
         if let Ok(mut broken) = state.break_lease(now, backend, key, token, reason) {
             broken.free_in = broken.free_in.max(RESPONSE_LIFETIME);

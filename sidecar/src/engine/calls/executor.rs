@@ -1,38 +1,91 @@
-//! Starts, queues and polls backend calls, and queues their responses for the slots.
+//! Sends, queues and polls the calls of all backends, and delivers their responses.
 
-use std::{rc::Rc, task::Poll};
+use std::{rc::Rc, sync::Arc, task::Poll};
 
+use pawl_kit::clock::Clock;
 use pawl_lock::{
-    BackendError, Deadline, Instant,
-    backend::{AbandonResponse, AcquireResponse, BusyReason},
-    slot::{BackendCall, CallResponse, SlotEvent},
+    Instant,
+    slot::{BackendCall, CallId, CallResponse},
 };
 
 use super::{
-    in_flight::{CallKind, InFlightCall},
-    queues::{Lane, QueuedCall, RequestedCall, Ticket},
+    call::{Call, RequestedCall, Response},
+    client::BackendClient,
+    in_flight::{CallTable, InFlightCall},
+    queues::{Lane, Ticket},
     window::{CallClass, CallEnd},
 };
-use crate::engine::{backend::PolicyBackend, slots::debug_log, state::EngineState};
+use crate::engine::{SlotId, wakeups::Wakeups};
 
 /// The maximum number of calls that the driver polls before it yields to other tasks on the thread.
 /// It also sends and fails at most this many calls of each queue.
-const MAX_POLLS_PER_ITERATION: usize = 128;
+pub(crate) const MAX_POLLS_PER_ITERATION: usize = 128;
 
-/// A call counts as slow if it takes longer than its timeout divided by this.
-const SLOW_CALL_DIVISOR: u32 = 4;
+/// The slots, as far as their calls concern them.
+pub(crate) trait CallingSlots {
+    /// Returns the deadline of a slot's hold, or `None` if it has none.
+    fn hold_deadline(&self, slot: SlotId) -> Option<Instant>;
 
-impl EngineState {
-    /// Sends the call that a slot has requested, or queues it if there is no room for it.
-    pub(crate) fn start_call(&mut self, now: Instant, call: RequestedCall) {
-        let Some(entry) = self.slots.get(call.slot) else {
-            return;
-        };
+    /// See [`pawl_lock::slot::Slot::record_delayed_call`].
+    fn record_delayed_call(&mut self, now: Instant, slot: SlotId, call: &mut BackendCall);
 
+    /// Queues the response to a call for its slot.
+    fn push_response(&mut self, slot: SlotId, call: CallId, response: CallResponse);
+}
+
+/// What [`CallExecutor::poll_next`] has done.
+pub(crate) enum Polled {
+    /// No call has been woken or has timed out.
+    Nothing,
+    /// A call was polled, and still waits.
+    Pending,
+    /// A call has ended at this time.
+    Finished(Instant),
+}
+
+/// The calls that are queued or in flight.
+#[derive(Debug)]
+pub(crate) struct CallExecutor {
+    in_flight: CallTable,
+    /// The backends that have queued calls.
+    congested: Vec<Rc<BackendClient>>,
+    wakeups: Arc<Wakeups>,
+}
+
+impl CallExecutor {
+    pub(crate) fn new(wakeups: Arc<Wakeups>) -> Self {
+        Self {
+            in_flight: CallTable::new(Arc::clone(&wakeups)),
+            congested: Vec::new(),
+            wakeups,
+        }
+    }
+
+    /// Returns the number of calls in flight.
+    pub(crate) fn len(&self) -> usize {
+        self.in_flight.len()
+    }
+
+    /// Returns when a call times out, expires in its queue, or may be sent as a probe.
+    pub(crate) fn next_wakeup(&self) -> Option<Instant> {
+        let timeout = self.in_flight.earliest_timeout().map(|(at, _)| at);
+        let clients = self.congested.iter();
+        let queued = clients.filter_map(|client| client.queues.borrow().next_wakeup());
+        queued.chain(timeout).min()
+    }
+
+    /// Starts the call that a slot has requested. Returns what [`Self::start`] does.
+    #[must_use]
+    pub(crate) fn start_slot_call(
+        &mut self,
+        now: Instant,
+        client: &Rc<BackendClient>,
+        call: RequestedCall,
+        slots: &mut impl CallingSlots,
+    ) -> Option<Instant> {
         // A renewal is useful for as long as its hold lasts. Callers wait for the other calls.
-        let hold_deadline = entry.slot.hold_deadline().map(Deadline::instant);
         let timeout_at = now.saturating_add(call.timeout);
-        let (lane, expires_at) = match (&call.call, hold_deadline) {
+        let place = match (&call.call, slots.hold_deadline(call.slot)) {
             (BackendCall::Renew(request), Some(hold_deadline)) => {
                 // Until it is due, a renewal for the token of a further lease is new work.
                 let due_at = hold_deadline.saturating_sub(request.ttl.as_duration() / 3 * 2);
@@ -45,86 +98,83 @@ impl EngineState {
             (call, _) => (Lane::of(call), timeout_at),
         };
 
-        let backend = Rc::clone(&entry.backend);
-        let mut queues = backend.call_queues.borrow_mut();
         if matches!(call.call, BackendCall::Acquire(_) | BackendCall::Renew(_)) {
-            queues.record_timeout(now, call.timeout);
+            client.queues.borrow_mut().record_timeout(now, call.timeout);
         }
-        let ticket = queues.try_start(now, lane);
-        drop(queues);
-
-        match ticket {
-            Some(ticket) => self.send_call(now, call, ticket),
-            None => self.queue_call(now, &backend, lane, QueuedCall::Slot(call), expires_at),
-        }
+        self.start(now, client, Call::Slot(call), place, slots)
     }
 
-    /// Queues a call, which the driver starts when there is room, or fails at `expires_at`.
-    pub(crate) fn queue_call(
+    /// Sends a call if its lane has room, and otherwise queues it until `expires_at`. Unless it has
+    /// already finished, this returns the time by which the driver must wake up.
+    #[must_use]
+    pub(super) fn start(
         &mut self,
         now: Instant,
-        backend: &Rc<PolicyBackend>,
-        lane: Lane,
-        call: QueuedCall,
-        expires_at: Instant,
-    ) {
-        let mut queues = backend.call_queues.borrow_mut();
-        queues.push(now, lane, call, expires_at);
-        self.timers
-            .wake_by(queues.next_wakeup().unwrap_or(expires_at));
-
-        let is_listed = |listed| Rc::ptr_eq(listed, backend);
-        if !self.congested_backends.iter().any(is_listed) {
-            self.congested_backends.push(Rc::clone(backend));
+        client: &Rc<BackendClient>,
+        call: Call,
+        (lane, expires_at): (Lane, Instant),
+        slots: &mut impl CallingSlots,
+    ) -> Option<Instant> {
+        let ticket = client.queues.borrow_mut().try_start(now, lane);
+        if let Some(ticket) = ticket {
+            return self.send(now, client, call, ticket, slots);
         }
+
+        if !self.congested.iter().any(|it| Rc::ptr_eq(it, client)) {
+            self.congested.push(Rc::clone(client));
+        }
+        let mut queues = client.queues.borrow_mut();
+        queues.push(now, lane, call, expires_at);
+        queues.next_wakeup()
     }
 
     /// Sends a call and polls it once, so a backend that needs no server responds immediately.
-    fn send_call(&mut self, now: Instant, call: RequestedCall, ticket: Ticket) {
-        let RequestedCall {
-            slot,
-            id,
-            call,
-            timeout,
-        } = call;
-        // A slot is never dropped while it has a call.
-        let Some(entry) = self.slots.get(slot) else {
-            return;
-        };
-
-        let deadline = now.saturating_add(timeout);
-        let mut call =
-            self.calls
-                .prepare((slot, id), &entry.backend, (call, ticket), now, deadline);
+    /// Returns when the call times out, unless it has finished.
+    fn send(
+        &mut self,
+        now: Instant,
+        client: &Rc<BackendClient>,
+        call: Call,
+        ticket: Ticket,
+        slots: &mut impl CallingSlots,
+    ) -> Option<Instant> {
+        let deadline = now.saturating_add(client.timeout_of(&call));
+        let mut call = self.in_flight.prepare(client, call, ticket, now, deadline);
 
         if let Poll::Ready(response) = call.poll() {
             let is_immediate = true;
-            self.finish_call(now, call, response, is_immediate);
-        } else {
-            self.calls.insert(call);
-            self.timers.wake_by(deadline);
+            finish(now, call, response, is_immediate, slots);
+            return None;
         }
+        self.in_flight.insert(call);
+        Some(deadline)
     }
 
     /// Sends the queued calls for which there is room now, and fails those that have expired.
-    pub(crate) fn send_queued_calls(&mut self, now: Instant) {
-        for backend in self.congested_backends.clone() {
+    pub(crate) fn serve_queues(&mut self, now: Instant, slots: &mut impl CallingSlots) {
+        for client in self.congested.clone() {
             for lane in Lane::ALL {
-                self.serve_queue(now, &backend, lane);
+                self.serve_queue(now, &client, lane, slots);
             }
         }
 
-        self.congested_backends
-            .retain(|backend| backend.call_queues.borrow().next_wakeup().is_some());
+        self.congested
+            .retain(|client| client.queues.borrow().next_wakeup().is_some());
     }
 
     /// Sends and fails calls in turns. If failing came first, a sidecar that is short of CPU time
     /// would spend all of it on failing calls, which their slots then retry.
-    fn serve_queue(&mut self, now: Instant, backend: &Rc<PolicyBackend>, lane: Lane) {
-        let call_timeout = backend.call_timeout();
+    fn serve_queue(
+        &mut self,
+        now: Instant,
+        client: &Rc<BackendClient>,
+        lane: Lane,
+        slots: &mut impl CallingSlots,
+    ) {
+        let call_timeout = client.call_timeout();
 
         for _ in 0..MAX_POLLS_PER_ITERATION {
-            let mut queues = backend.call_queues.borrow_mut();
+            let mut queues = client.queues.borrow_mut();
             let started = queues.start_next(now, lane, call_timeout);
             let expired = queues.take_expired(now, lane);
             drop(queues);
@@ -132,181 +182,107 @@ impl EngineState {
                 return;
             }
 
-            if let Some((call, ticket)) = started {
-                self.send_queued_call(now, backend, call, ticket);
+            match started {
+                Some((Call::Query(query), ticket)) if query.caller.is_closed() => {
+                    let mut queues = client.queues.borrow_mut();
+                    queues.finish(now, ticket, CallEnd::Local, call_timeout);
+                }
+                Some((mut call, ticket)) => {
+                    if let Call::Slot(call) = &mut call {
+                        slots.record_delayed_call(now, call.slot, &mut call.call);
+                    }
+                    self.send(now, client, call, ticket, slots);
+                }
+                None => {}
             }
             if let Some(call) = expired {
-                self.expire_queued_call(now, backend, lane, call);
+                self.expire(now, client, lane, call, slots);
             }
         }
 
         // More calls may be ready. Yield, and continue in the next iteration of the event loop.
         self.wakeups.driver.wake();
-    }
-
-    fn send_queued_call(
-        &mut self,
-        now: Instant,
-        backend: &PolicyBackend,
-        call: QueuedCall,
-        ticket: Ticket,
-    ) {
-        match call {
-            QueuedCall::Slot(mut call) => {
-                self.slots
-                    .record_delayed_call(now, call.slot, &mut call.call);
-                self.send_call(now, call, ticket);
-            }
-            QueuedCall::Query(caller) => {
-                // The caller may have left.
-                if let Err(Ok(ticket)) = caller.send(Ok(ticket)) {
-                    backend.finish_call(now, ticket, CallEnd::Local);
-                }
-            }
-        }
     }
 
     /// Fails a call that has expired in its queue. A renewal that has waited as new work moves to
     /// the queue of renewals instead, because its hold must not become uncertain for a newcomer.
-    fn expire_queued_call(
-        &mut self,
+    fn expire(
+        &self,
         now: Instant,
-        backend: &Rc<PolicyBackend>,
+        client: &BackendClient,
         lane: Lane,
-        call: QueuedCall,
+        call: Call,
+        slots: &mut impl CallingSlots,
     ) {
-        let error_after = |waited| backend.queue_timeout_error(lane, now.saturating_sub(waited));
-        match call {
-            QueuedCall::Slot(call) if Lane::of(&call.call) != lane => {
-                let entry = self.slots.get(call.slot);
-                let hold_deadline = entry.and_then(|entry| entry.slot.hold_deadline());
-                let expires_at = hold_deadline.map_or(now, Deadline::instant);
-                self.queue_call(
-                    now,
-                    backend,
-                    Lane::Renewal,
-                    QueuedCall::Slot(call),
-                    expires_at,
-                );
-                self.wakeups.driver.wake();
-            }
-            QueuedCall::Slot(call) => {
-                let finished = SlotEvent::CallFinished {
-                    call: call.id,
-                    response: CallKind::of(&call.call).error_response(error_after(call.timeout)),
-                };
-                self.slots.push(call.slot, finished);
-            }
-            QueuedCall::Query(caller) => {
-                // The caller may have left.
-                drop(caller.send(Err(error_after(backend.call_timeout()))));
-            }
-        }
-    }
-
-    /// Polls the calls that have been woken or have timed out, and lets the slots handle the
-    /// responses. A call that times out has an unknown outcome. Returns the time of the last
-    /// response, or `now` if there was none.
-    pub(crate) fn poll_calls(&mut self, mut now: Instant) -> Instant {
-        for _ in 0..MAX_POLLS_PER_ITERATION {
-            let overdue = self
-                .calls
-                .earliest_timeout()
-                .filter(|(deadline, _)| *deadline <= now);
-            let Some(key) = overdue.or_else(|| self.wakeups.ready_calls.lock().pop_front()) else {
-                return now;
-            };
-            let Some(call) = self.calls.get_mut(key) else {
-                continue;
-            };
-
-            // Poll an overdue call too, because its response may have arrived in the meantime.
-            let response = match call.poll() {
-                Poll::Ready(response) => response,
-                Poll::Pending if overdue.is_some() => {
-                    call.kind.error_response(call.backend.timeout_error())
-                }
-                Poll::Pending => continue,
-            };
-
-            now = self.clock.now();
-            if let Some(call) = self.calls.remove(key) {
-                let is_immediate = false;
-                self.finish_call(now, call, response, is_immediate);
-            }
-            self.settle(now);
+        if let Call::Slot(renewal) = &call
+            && Lane::of(&renewal.call) != lane
+        {
+            let expires_at = slots.hold_deadline(renewal.slot).unwrap_or(now);
+            client
+                .queues
+                .borrow_mut()
+                .push(now, Lane::Renewal, call, expires_at);
+            self.wakeups.driver.wake();
+            return;
         }
 
-        // More calls may be ready. Yield, and continue in the next iteration of the event loop.
-        self.wakeups.driver.wake();
-        now
+        let queued_at = now.saturating_sub(client.timeout_of(&call));
+        let error = client.queue_timeout_error(lane, queued_at);
+        deliver(call.recipient().failure(error), slots);
     }
 
-    /// Records a finished call in the metrics and the log, and queues the response for its slot.
-    fn finish_call(
+    /// Polls one call that has timed out by `now`, or else one that has been woken. A call that
+    /// times out has an unknown outcome.
+    pub(crate) fn poll_next(
         &mut self,
         now: Instant,
-        call: InFlightCall,
-        response: CallResponse,
-        is_immediate: bool,
-    ) {
-        let backend = &call.backend;
-        let result = debug_log::summarize(&response);
-        if let Err(error) = result {
-            backend.last_error.replace(Some((now, error.clone())));
-        }
-        let end = match response {
-            // Too few nodes of a quorum have responded in time.
-            CallResponse::Abandon(Ok(AbandonResponse::Unsettled)) => CallEnd::TimedOut,
-            _ => CallEnd::of(result.err(), is_immediate),
+        clock: &Clock,
+        slots: &mut impl CallingSlots,
+    ) -> Polled {
+        let overdue = self
+            .in_flight
+            .earliest_timeout()
+            .filter(|(at, _)| *at <= now);
+        let Some(key) = overdue.or_else(|| self.in_flight.pop_woken()) else {
+            return Polled::Nothing;
         };
-        backend.finish_call(now, call.ticket, end);
-
-        let error = result.err().map(BackendError::category);
-
-        let elapsed = now.saturating_since(call.started_at);
-        let operation = call.kind.operation();
-        backend
-            .shared
-            .metrics
-            .record_backend_call(operation, elapsed, error);
-        if call.kind == CallKind::Renew {
-            backend
-                .shared
-                .metrics
-                .record_renewal(result.unwrap_or("error"));
-        }
-        if debug_log::is_enabled() {
-            let key = self.slots.get(call.slot).map(|entry| &entry.key);
-            debug_log::call(backend, key, operation, elapsed, result);
-        }
-
-        // Request a health check if this call contradicts the backend's known health: it failed on
-        // a ready backend, or succeeded on an unready one. The supervisor then logs the cause once,
-        // instead of every failed call logging it.
-        let was_ready = backend.health.borrow().is_ready() != Some(false);
-        let is_paused = matches!(
-            &response,
-            CallResponse::Acquire(Ok(AcquireResponse::Busy(busy)))
-                if busy.reason == BusyReason::Recovering
-        );
-        // An overloaded server also lets some calls succeed, so a slow one shows no recovery.
-        let is_slow = elapsed > backend.call_timeout() / SLOW_CALL_DIVISOR;
-        let contradicts_health = if error.is_some() || is_paused {
-            was_ready
-        } else {
-            !was_ready && !is_slow
+        let Some(call) = self.in_flight.get_mut(key) else {
+            return Polled::Pending;
         };
-        if contradicts_health {
-            backend.check_now.notify_one();
-        }
 
-        self.slots.push(
-            call.slot,
-            SlotEvent::CallFinished {
-                call: call.id,
-                response,
-            },
-        );
+        // Poll an overdue call too, because its response may have arrived in the meantime.
+        let response = match call.poll() {
+            Poll::Ready(response) => response,
+            Poll::Pending if overdue.is_some() => {
+                call.recipient.failure(call.client.timeout_error())
+            }
+            Poll::Pending => return Polled::Pending,
+        };
+
+        let now = clock.now();
+        if let Some(call) = self.in_flight.remove(key) {
+            let is_immediate = false;
+            finish(now, call, response, is_immediate, slots);
+        }
+        Polled::Finished(now)
+    }
+}
+
+fn finish(
+    now: Instant,
+    call: InFlightCall,
+    mut response: Response,
+    is_immediate: bool,
+    slots: &mut impl CallingSlots,
+) {
+    Rc::clone(&call.client).finish(now, call, &mut response, is_immediate);
+    deliver(response, slots);
+}
+
+fn deliver(response: Response, slots: &mut impl CallingSlots) {
+    match response {
+        Response::Slot(slot, id, response) => slots.push_response(slot, id, response),
+        // The caller may have left.
+        Response::Query(caller, result) => drop(caller.try_send(result.map(drop))),
     }
 }

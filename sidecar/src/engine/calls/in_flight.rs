@@ -15,77 +15,36 @@ use std::{
 };
 
 use futures::future::{FutureExt, LocalBoxFuture};
-use pawl_lock::{
-    Backend, BackendError, Instant,
-    slot::{BackendCall, CallId, CallResponse},
-};
-use tokio::task::coop::unconstrained;
+use pawl_lock::{Instant, Key};
+use tracing::Level;
 
-use super::queues::Ticket;
+use super::{
+    call::{Call, Recipient, Response},
+    client::BackendClient,
+    queues::Ticket,
+};
 use crate::{
-    engine::{
-        SlotId,
-        backend::PolicyBackend,
-        wakeups::{CallKey, Wakeups},
-    },
+    engine::wakeups::{CallKey, Wakeups},
     metrics::BackendOperation,
 };
 
-/// The method that a slot calls.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum CallKind {
-    Renew,
-    Release,
-    Abandon,
-    Acquire,
-}
-
-impl CallKind {
-    pub(crate) const fn of(call: &BackendCall) -> Self {
-        match call {
-            BackendCall::Renew(_) => Self::Renew,
-            BackendCall::Release(_) => Self::Release,
-            BackendCall::Abandon(_) => Self::Abandon,
-            BackendCall::Acquire(_) => Self::Acquire,
-        }
-    }
-
-    pub(crate) const fn operation(self) -> BackendOperation {
-        match self {
-            Self::Renew => BackendOperation::Renew,
-            Self::Release => BackendOperation::Release,
-            Self::Abandon => BackendOperation::Abandon,
-            Self::Acquire => BackendOperation::Acquire,
-        }
-    }
-
-    /// Wraps an error in the response that matches this kind of call.
-    pub(crate) const fn error_response(self, error: BackendError) -> CallResponse {
-        match self {
-            Self::Renew => CallResponse::Renew(Err(error)),
-            Self::Release => CallResponse::Release(Err(error)),
-            Self::Abandon => CallResponse::Abandon(Err(error)),
-            Self::Acquire => CallResponse::Acquire(Err(error)),
-        }
-    }
-}
-
 /// The backend calls in flight, ordered by timeout.
-pub(crate) struct CallTable {
+pub(super) struct CallTable {
     in_flight: BTreeMap<CallKey, InFlightCall>,
     last_sequence: u64,
     wakeups: Arc<Wakeups>,
 }
 
 /// A backend call that has not finished yet.
-pub(crate) struct InFlightCall {
-    pub(crate) slot: SlotId,
-    pub(crate) id: CallId,
-    pub(crate) backend: Rc<PolicyBackend>,
-    pub(crate) kind: CallKind,
-    pub(crate) started_at: Instant,
-    pub(crate) ticket: Ticket,
-    response: LocalBoxFuture<'static, CallResponse>,
+pub(super) struct InFlightCall {
+    pub(super) client: Rc<BackendClient>,
+    pub(super) recipient: Recipient,
+    pub(super) operation: BackendOperation,
+    /// The key, if the call is to be logged.
+    pub(super) key: Option<Key>,
+    pub(super) started_at: Instant,
+    pub(super) ticket: Ticket,
+    response: LocalBoxFuture<'static, Response>,
     waker: Arc<CallWaker>,
 }
 
@@ -97,7 +56,7 @@ struct CallWaker {
 }
 
 impl CallTable {
-    pub(crate) const fn new(wakeups: Arc<Wakeups>) -> Self {
+    pub(super) const fn new(wakeups: Arc<Wakeups>) -> Self {
         Self {
             in_flight: BTreeMap::new(),
             last_sequence: 0,
@@ -106,29 +65,27 @@ impl CallTable {
     }
 
     /// Prepares a call that times out at `deadline`. Nothing is sent before it is polled.
-    pub(crate) fn prepare(
+    pub(super) fn prepare(
         &mut self,
-        (slot, id): (SlotId, CallId),
-        backend: &Rc<PolicyBackend>,
-        (call, ticket): (BackendCall, Ticket),
+        client: &Rc<BackendClient>,
+        call: Call,
+        ticket: Ticket,
         now: Instant,
         deadline: Instant,
     ) -> InFlightCall {
-        let kind = CallKind::of(&call);
-        let client = Arc::clone(&backend.opened.client);
         self.last_sequence += 1;
 
         InFlightCall {
-            slot,
-            id,
-            backend: Rc::clone(backend),
-            kind,
+            client: Rc::clone(client),
+            recipient: call.recipient(),
+            operation: call.operation(),
+            key: call
+                .key()
+                .filter(|_| tracing::enabled!(Level::DEBUG))
+                .cloned(),
             started_at: now,
             ticket,
-            // Opt out of tokio's cooperative scheduling. Otherwise a task that has used up its
-            // budget would see `Pending` for a response that has arrived, and could report a
-            // timeout.
-            response: unconstrained(call_backend(client, call)).boxed_local(),
+            response: call.into_future(&client.backend),
             waker: Arc::new(CallWaker {
                 key: (deadline, self.last_sequence),
                 is_queued: AtomicBool::new(false),
@@ -137,30 +94,35 @@ impl CallTable {
         }
     }
 
-    pub(crate) fn insert(&mut self, call: InFlightCall) {
+    pub(super) fn insert(&mut self, call: InFlightCall) {
         self.in_flight.insert(call.waker.key, call);
     }
 
-    pub(crate) fn get_mut(&mut self, key: CallKey) -> Option<&mut InFlightCall> {
+    pub(super) fn get_mut(&mut self, key: CallKey) -> Option<&mut InFlightCall> {
         self.in_flight.get_mut(&key)
     }
 
-    pub(crate) fn remove(&mut self, key: CallKey) -> Option<InFlightCall> {
+    pub(super) fn remove(&mut self, key: CallKey) -> Option<InFlightCall> {
         self.in_flight.remove(&key)
     }
 
-    pub(crate) fn len(&self) -> usize {
+    /// Returns the key of a call that has been woken since its last poll.
+    pub(super) fn pop_woken(&self) -> Option<CallKey> {
+        self.wakeups.ready_calls.lock().pop_front()
+    }
+
+    pub(super) fn len(&self) -> usize {
         self.in_flight.len()
     }
 
     /// Returns the key of the call that times out first.
-    pub(crate) fn earliest_timeout(&self) -> Option<CallKey> {
+    pub(super) fn earliest_timeout(&self) -> Option<CallKey> {
         self.in_flight.first_key_value().map(|(key, _)| *key)
     }
 }
 
 impl InFlightCall {
-    pub(crate) fn poll(&mut self) -> Poll<CallResponse> {
+    pub(super) fn poll(&mut self) -> Poll<Response> {
         // Clear the flag before polling, so that a wake-up during the poll queues the call again.
         self.waker.is_queued.swap(false, Ordering::AcqRel);
 
@@ -181,14 +143,5 @@ impl Wake for CallWaker {
 impl fmt::Debug for CallTable {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_tuple("CallTable").field(&self.len()).finish()
-    }
-}
-
-async fn call_backend(backend: Arc<dyn Backend>, call: BackendCall) -> CallResponse {
-    match &call {
-        BackendCall::Acquire(request) => CallResponse::Acquire(backend.acquire(request).await),
-        BackendCall::Renew(request) => CallResponse::Renew(backend.renew(request).await),
-        BackendCall::Release(request) => CallResponse::Release(backend.release(request).await),
-        BackendCall::Abandon(request) => CallResponse::Abandon(backend.abandon(request).await),
     }
 }

@@ -7,37 +7,33 @@
 
 use std::{collections::BTreeMap, time::Duration};
 
-use pawl_lock::{
-    BackendError, Instant,
-    backend::BackendProfile,
-    slot::{BackendCall, CallId},
-};
-use tokio::sync::oneshot;
+use pawl_lock::{Instant, backend::BackendProfile, slot::BackendCall};
 
 use super::{
+    call::{Call, RequestedCall},
     capacity::CallTimeouts,
     renewal_window::{RenewalSample, RenewalWindow},
     window::{CallClass, CallEnd, CallWindow, Place},
 };
-use crate::engine::{OverloadCause, SlotId};
+use crate::engine::OverloadCause;
 
 /// The queue in which a call waits.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub(crate) enum Lane {
+pub(super) enum Lane {
     Renewal,
     Window(CallClass),
 }
 
 impl Lane {
     /// All lanes, the most urgent first.
-    pub(crate) const ALL: [Self; 4] = [
+    pub(super) const ALL: [Self; 4] = [
         Self::Renewal,
         Self::Window(CallClass::Completion),
         Self::Window(CallClass::Admitted),
         Self::Window(CallClass::New),
     ];
 
-    pub(crate) const fn of(call: &BackendCall) -> Self {
+    pub(super) const fn of(call: &BackendCall) -> Self {
         match call {
             BackendCall::Renew(_) => Self::Renewal,
             BackendCall::Release(_) | BackendCall::Abandon(_) => {
@@ -58,38 +54,20 @@ impl Lane {
 /// The permission to send one call. It must be returned with [`CallQueues::finish`].
 #[derive(Debug)]
 #[must_use]
-pub(crate) enum Ticket {
+pub(super) enum Ticket {
     Renewal { started_at: Instant },
     Window(Place),
 }
 
-/// A call that a slot has requested, and that has not been sent yet.
-#[derive(Debug)]
-pub(crate) struct RequestedCall {
-    pub(crate) slot: SlotId,
-    pub(crate) id: CallId,
-    pub(crate) call: BackendCall,
-    /// How long to wait for the response once the call has been sent.
-    pub(crate) timeout: Duration,
-}
-
-/// A call that waits for its turn.
-#[derive(Debug)]
-pub(crate) enum QueuedCall {
-    Slot(RequestedCall),
-    /// A call that belongs to no slot. Its caller sends it, once it has received the ticket.
-    Query(oneshot::Sender<Result<Ticket, BackendError>>),
-}
-
 #[derive(Debug)]
 struct QueueItem {
-    call: QueuedCall,
+    call: Call,
     queued_at: Instant,
 }
 
 /// The call queues of one backend.
 #[derive(Debug)]
-pub(crate) struct CallQueues {
+pub(super) struct CallQueues {
     /// The queued calls of each lane, by the instant at which they expire and a sequence number.
     queues: [BTreeMap<(Instant, u64), Box<QueueItem>>; Lane::ALL.len()],
     last_sequence: u64,
@@ -102,7 +80,7 @@ pub(crate) struct CallQueues {
 }
 
 impl CallQueues {
-    pub(crate) fn new(profile: &BackendProfile) -> Self {
+    pub(super) fn new(profile: &BackendProfile) -> Self {
         Self {
             queues: Default::default(),
             last_sequence: 0,
@@ -116,7 +94,7 @@ impl CallQueues {
     }
 
     /// Returns the ticket for a new call, unless the call has to be queued.
-    pub(crate) fn try_start(&mut self, now: Instant, lane: Lane) -> Option<Ticket> {
+    pub(super) fn try_start(&mut self, now: Instant, lane: Lane) -> Option<Ticket> {
         let is_next = self.queues[lane.index()].is_empty();
         (is_next && self.has_room(now, lane)).then(|| self.issue_ticket(now, lane))
     }
@@ -145,7 +123,7 @@ impl CallQueues {
 
     /// Records the timeout of an acquire or a renewal. A lease with a shorter ttl than its
     /// policy's needs a shorter queue at the server. It is renewed within two such timeouts.
-    pub(crate) fn record_timeout(&mut self, now: Instant, timeout: Duration) {
+    pub(super) fn record_timeout(&mut self, now: Instant, timeout: Duration) {
         let (shortest, until) = self.shortest_timeout;
         if timeout <= shortest || until <= now {
             self.shortest_timeout = (timeout, now.saturating_add(timeout * 2));
@@ -153,7 +131,7 @@ impl CallQueues {
     }
 
     /// Returns the ticket of a call that has ended at `now`.
-    pub(crate) fn finish(
+    pub(super) fn finish(
         &mut self,
         now: Instant,
         ticket: Ticket,
@@ -195,7 +173,7 @@ impl CallQueues {
     }
 
     /// Queues a call, which fails if it has not been sent by `expires_at`.
-    pub(crate) fn push(&mut self, now: Instant, lane: Lane, call: QueuedCall, expires_at: Instant) {
+    pub(super) fn push(&mut self, now: Instant, lane: Lane, call: Call, expires_at: Instant) {
         self.last_sequence += 1;
         let item = Box::new(QueueItem {
             call,
@@ -209,12 +187,12 @@ impl CallQueues {
     /// The call that expires first is sent first. The exception is a renewal whose response would
     /// probably be too late, which waits until no other one is left. If every renewal were sent
     /// that late, every hold would be lost.
-    pub(crate) fn start_next(
+    pub(super) fn start_next(
         &mut self,
         now: Instant,
         lane: Lane,
         call_timeout: Duration,
-    ) -> Option<(QueuedCall, Ticket)> {
+    ) -> Option<(Call, Ticket)> {
         if !self.has_room(now, lane) {
             return None;
         }
@@ -233,14 +211,14 @@ impl CallQueues {
     }
 
     /// Removes a call of this lane that has expired in the queue.
-    pub(crate) fn take_expired(&mut self, now: Instant, lane: Lane) -> Option<QueuedCall> {
+    pub(super) fn take_expired(&mut self, now: Instant, lane: Lane) -> Option<Call> {
         let first = self.queues[lane.index()].first_entry()?;
         let (expires_at, _) = *first.key();
         (expires_at <= now).then(|| first.remove().call)
     }
 
     /// Returns whether a call like those of this lane has succeeded after `instant`.
-    pub(crate) fn has_progress_since(&self, lane: Lane, instant: Instant) -> bool {
+    pub(super) fn has_progress_since(&self, lane: Lane, instant: Instant) -> bool {
         let last_success_at = match lane {
             Lane::Renewal => self.last_success_at,
             Lane::Window(class) => self.window.last_success_at(class),
@@ -249,7 +227,7 @@ impl CallQueues {
     }
 
     /// Returns when a queued call expires or may be sent as a probe, or `None` if none is queued.
-    pub(crate) fn next_wakeup(&self) -> Option<Instant> {
+    pub(super) fn next_wakeup(&self) -> Option<Instant> {
         let wakeups = Lane::ALL.into_iter().filter_map(|lane| {
             let &(expires_at, _) = self.queues[lane.index()].keys().next()?;
             let probe_at = match lane {
@@ -262,23 +240,23 @@ impl CallQueues {
     }
 
     /// Returns whether a renewal has been sent, and has neither got its response nor timed out.
-    pub(crate) const fn has_renewal_in_flight(&self) -> bool {
+    pub(super) const fn has_renewal_in_flight(&self) -> bool {
         self.renewals_in_flight > 0
     }
 
     /// Returns whether a call is in flight, and none has succeeded after `instant`.
-    pub(crate) fn is_silent_since(&self, instant: Instant) -> bool {
+    pub(super) fn is_silent_since(&self, instant: Instant) -> bool {
         let has_call = self.has_renewal_in_flight() || self.window.has_call_in_flight();
         has_call && self.last_success_at <= instant
     }
 
     /// Returns how many calls other than renewals may be in flight.
-    pub(crate) const fn window_size(&self) -> usize {
+    pub(super) const fn window_size(&self) -> usize {
         self.window.capacity.window()
     }
 
     /// Returns why new work must be refused, although the backend responds.
-    pub(crate) fn overload(&self, now: Instant, call_timeout: Duration) -> Option<OverloadCause> {
+    pub(super) fn overload(&self, now: Instant, call_timeout: Duration) -> Option<OverloadCause> {
         // A backend that has stopped responding is unreachable instead of overloaded.
         if now.saturating_since(self.last_success_at) >= call_timeout {
             return None;
@@ -301,7 +279,7 @@ impl CallQueues {
         let Some(((hold_deadline, _), first)) = renewals.first_key_value() else {
             return false;
         };
-        let QueuedCall::Slot(RequestedCall {
+        let Call::Slot(RequestedCall {
             call: BackendCall::Renew(request),
             ..
         }) = &first.call
@@ -317,9 +295,10 @@ impl CallQueues {
 
 #[cfg(test)]
 mod tests {
-    use pawl_lock::{HoldId, Key, Ttl, backend::AbandonRequest, lease::LockMode};
+    use pawl_lock::{HoldId, Key, Ttl, backend::AbandonRequest, lease::LockMode, slot::CallId};
 
     use super::*;
+    use crate::engine::SlotId;
 
     const LANE: Lane = Lane::Window(CallClass::Completion);
 
@@ -343,12 +322,12 @@ mod tests {
         let at = |seconds| Instant::default().saturating_add(Duration::from_secs(seconds));
         let mut queues = CallQueues::new(&BackendProfile::MEMORY);
         for (id, expires_at) in [(1, at(1)), (2, at(2)), (3, at(3))] {
-            queues.push(at(0), LANE, QueuedCall::Slot(abandon_call(id)), expires_at);
+            queues.push(at(0), LANE, Call::Slot(abandon_call(id)), expires_at);
         }
 
         let id = |call| match call {
-            QueuedCall::Slot(call) => call.id.0,
-            QueuedCall::Query(_) => unreachable!(),
+            Call::Slot(call) => call.id.0,
+            Call::Query(_) => unreachable!(),
         };
         let mut start_next = || queues.start_next(at(2), LANE, Duration::ZERO);
         assert_eq!(id(start_next().unwrap().0), 3);

@@ -22,7 +22,7 @@ pub(crate) enum CallClass {
     Completion,
     /// A later step of a request that has been admitted.
     Admitted,
-    /// An acquire, an inspection, or the first step of a run.
+    /// An acquire, or the first query of a request.
     New,
 }
 

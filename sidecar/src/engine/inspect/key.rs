@@ -1,19 +1,16 @@
 //! Inspects keys.
 
-use std::{rc::Rc, sync::Arc};
+use std::rc::Rc;
 
 use pawl_lock::{
-    Backend, BackendError, BackendToken, HoldId, Instant, Key, Owner,
+    BackendToken, HoldId, Instant, Key, Owner,
     backend::{Holder, KeyInspection},
     slot::SlotView,
 };
 
-use crate::{
-    engine::{
-        Engine, EngineError, HolderInfo, KeyInfo, LeaseId, LeaseSummary, MAX_LISTED, Policy,
-        backend::PolicyBackend, calls::window::CallClass, state::EngineState,
-    },
-    metrics::BackendOperation,
+use crate::engine::{
+    Engine, EngineError, HolderInfo, KeyInfo, LeaseId, LeaseSummary, MAX_LISTED, Policy,
+    backend::PolicyBackend, calls::window::CallClass, state::EngineState,
 };
 
 impl Engine {
@@ -52,15 +49,8 @@ impl Engine {
             return Ok(info);
         }
 
-        if class == CallClass::New {
-            backend.check_load(now)?;
-        }
-
         let view = self.state().slot_view(now, &backend, key);
-        let inspection = self
-            .inspect_at_backend(&backend, class, key)
-            .await
-            .map_err(|error| backend.wrap_error(self.clock().now(), error.into()))?;
+        let inspection = self.query(&backend.client, class).inspect(key).await?;
         Ok(remote_key_info(&backend, view.as_ref(), inspection))
     }
 
@@ -75,28 +65,17 @@ impl Engine {
         self.state()
             .local_key_info(self.clock().now(), &backend, key)?;
 
-        backend.check_load(self.clock().now()).ok()?;
         let own_holds = self.state().holds_of(&backend, key);
-        let inspection = self.inspect_at_backend(&backend, CallClass::New, key).await;
+        let inspection = self
+            .query(&backend.client, CallClass::New)
+            .inspect(key)
+            .await;
 
         let mut inspection = inspection.ok()?;
         for hold in own_holds {
             remove_own_hold(&mut inspection.holders, hold, &self.state().identity);
         }
         Some(inspection)
-    }
-
-    pub(crate) async fn inspect_at_backend(
-        &self,
-        backend: &Rc<PolicyBackend>,
-        class: CallClass,
-        key: &Key,
-    ) -> Result<KeyInspection, BackendError> {
-        let queried = key.clone();
-        let call = async move |client: Arc<dyn Backend>| client.inspect(&queried).await;
-        let operation = BackendOperation::Inspect;
-        self.query(backend, class, key, operation, call, |_| "ok")
-            .await
     }
 }
 
@@ -200,7 +179,7 @@ impl EngineState {
         backend: &PolicyBackend,
         key: &Key,
     ) -> Option<SlotView> {
-        let slot = *backend.slots.borrow().get(key)?;
+        let slot = *backend.slots.by_key.borrow().get(key)?;
         Some(self.slots.get(slot)?.slot.view(now))
     }
 }

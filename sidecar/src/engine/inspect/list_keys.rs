@@ -4,16 +4,13 @@ use std::{rc::Rc, sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use pawl_lock::{
-    Backend, BackendError, Key, KeyPrefix,
+    BackendError, Key, KeyPrefix,
     backend::{KeyPage, ListedKey, status_reasons},
 };
 
 use super::key::remote_key_info;
-use crate::{
-    engine::{
-        Engine, EngineError, KeyInfo, Policy, backend::PolicyBackend, calls::window::CallClass,
-    },
-    metrics::BackendOperation,
+use crate::engine::{
+    Engine, EngineError, KeyInfo, Policy, backend::PolicyBackend, calls::window::CallClass,
 };
 
 /// A page takes no further page of the backend once it has this many keys.
@@ -62,17 +59,18 @@ impl Engine {
         cursor: Option<String>,
     ) -> Result<HeldKeys, EngineError> {
         let backend = policy.serving_backend()?;
-        backend.check_load(self.clock().now())?;
         let ends_at = self.clock().now().saturating_add(ENOUGH_TIME);
 
         let mut page = HeldKeys {
             keys: Vec::new(),
             next_cursor: cursor,
         };
-        for _ in 0..MAX_BACKEND_PAGES {
-            self.extend_page(&backend, prefix, &mut page)
-                .await
-                .map_err(|error| backend.wrap_error(self.clock().now(), error.into()))?;
+        for round in 0..MAX_BACKEND_PAGES {
+            match self.extend_page(&backend, prefix, &mut page).await {
+                // The request has been admitted, so it gets what it has.
+                Err(EngineError::Overloaded { .. }) if round > 0 => break,
+                result => result?,
+            }
 
             let is_enough = page.keys.len() >= ENOUGH_KEYS || self.clock().now() >= ends_at;
             if page.next_cursor.is_none() || is_enough {
@@ -91,19 +89,12 @@ impl Engine {
         backend: &Rc<PolicyBackend>,
         prefix: &KeyPrefix,
         page: &mut HeldKeys,
-    ) -> Result<(), BackendError> {
-        let cursor = page.next_cursor.take();
-        let prefix = prefix.clone();
-        let call = async move |client: Arc<dyn Backend>| {
-            client.list_keys(&prefix, cursor.as_deref()).await
-        };
-        let operation = BackendOperation::Inspect;
+    ) -> Result<(), EngineError> {
+        let query = self.query(&backend.client, CallClass::New);
         let KeyPage {
             mut keys,
             next_cursor,
-        } = self
-            .query(backend, CallClass::New, None, operation, call, |_| "listed")
-            .await?;
+        } = query.list_keys(prefix, page.next_cursor.clone()).await?;
 
         keys.retain(|listed| backend.settings().allows_key_or_base(&listed.key));
         let held: Vec<Option<HeldKey>> = stream::iter(keys)
@@ -122,11 +113,12 @@ impl Engine {
         &self,
         backend: &Rc<PolicyBackend>,
         ListedKey { key, inspection }: ListedKey,
-    ) -> Result<Option<HeldKey>, BackendError> {
+    ) -> Result<Option<HeldKey>, EngineError> {
         let inspection = match inspection {
             Some(inspection) => Ok(inspection),
             None => {
-                self.inspect_at_backend(backend, CallClass::Admitted, &key)
+                self.query(&backend.client, CallClass::Admitted)
+                    .inspect(&key)
                     .await
             }
         };
@@ -137,7 +129,11 @@ impl Engine {
                 Ok(remote_key_info(backend, view.as_ref(), inspection))
             }
             // One damaged value must not hide all other keys.
-            Err(error) if error.reason() == Some(status_reasons::VERSION_UNSUPPORTED) => Err(error),
+            Err(EngineError::Backend { error, .. })
+                if error.reason() == Some(status_reasons::VERSION_UNSUPPORTED) =>
+            {
+                Err(Arc::unwrap_or_clone(error))
+            }
             Err(error) => return Err(error),
         };
 

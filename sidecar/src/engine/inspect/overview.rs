@@ -93,7 +93,7 @@ fn select_slots(backend: &Rc<PolicyBackend>, only_key: Option<&Key>) -> Vec<Slot
         }
     } else {
         for backend in backend.with_predecessors() {
-            slots.extend(backend.slots.borrow().values());
+            slots.extend(backend.slots.by_key.borrow().values());
         }
     }
     slots

@@ -144,7 +144,7 @@ impl History {
             None if let Some(backend) = backend => {
                 let since = acquire.started_at;
                 line.backend_error = self.recent_error(now, backend, since).or_else(|| {
-                    let is_silent = backend.call_queues.borrow().is_silent_since(since);
+                    let is_silent = backend.client.is_silent_since(since);
                     is_silent.then(|| "no response to a call yet".to_owned())
                 });
             }
@@ -163,7 +163,7 @@ impl History {
         backend: &PolicyBackend,
         since: Instant,
     ) -> Option<String> {
-        let last_error = backend.last_error.borrow();
+        let last_error = backend.client.last_error();
         last_error
             .as_ref()
             .filter(|(at, _)| *at >= since && now.saturating_since(*at) <= MAX_ERROR_AGE)
@@ -176,8 +176,8 @@ impl History {
 
         // A lease can expire before the call to a frozen server has timed out.
         let backend_error = backend_error.or_else(|| {
-            let is_unanswered = reason == LossReason::Expired
-                && backend.call_queues.borrow().has_renewal_in_flight();
+            let is_unanswered =
+                reason == LossReason::Expired && backend.client.has_renewal_in_flight();
             is_unanswered.then(|| "no response to a renewal yet".to_owned())
         });
 

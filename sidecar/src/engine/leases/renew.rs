@@ -76,7 +76,7 @@ impl Engine {
         let lease = state.leases.get_mut(id)?;
         match refusal {
             Some(RenewRefusal::Backend(error)) => Err(EngineError::NotRenewed {
-                retry_after: lease.backend.retry_after(now, &error),
+                retry_after: lease.backend.client.retry_after(now, &error),
                 error,
             }),
             Some(RenewRefusal::Lost(reason)) => Err(EngineError::Lost {

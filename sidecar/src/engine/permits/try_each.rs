@@ -129,12 +129,10 @@ impl PermitAcquire {
         }
 
         let backend = self.policy.serving_backend().ok()?;
-        let query = self
-            .engine
-            .inspect_at_backend(&backend, CallClass::Admitted, key);
+        let query = self.engine.query(&backend.client, CallClass::Admitted);
 
         // After an error, the try reports that error or overcomes it.
-        refusal_from(key, query.await.ok()?)
+        refusal_from(key, query.inspect(key).await.ok()?)
     }
 
     /// Returns whether this sidecar refuses a try of the permit without a backend call.
@@ -146,7 +144,7 @@ impl PermitAcquire {
     fn has_slot_where(&self, key: &Key, condition: impl FnOnce(&Slot) -> bool) -> bool {
         let state = self.engine.state();
         let backend = self.policy.backend();
-        let slot = backend.and_then(|backend| backend.slots.borrow().get(key).copied());
+        let slot = backend.and_then(|backend| backend.slots.get(key));
         let entry = slot.and_then(|slot| state.slots.get(slot));
         entry.is_some_and(|entry| condition(&entry.slot))
     }

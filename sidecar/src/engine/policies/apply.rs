@@ -12,10 +12,11 @@ use pawl_lock::{Instant, LossReason, PolicyName, slot::SlotEvent};
 
 use crate::{
     engine::{
-        Engine, EngineError,
-        backend::{OpenedBackend, PolicyBackend, SharedBackendState, mailbox::Mailbox},
+        Engine, EngineError, OpenedBackend,
+        backend::{PolicyBackend, mailbox::Mailbox},
         policy::{Policy, PolicyPhase, PolicyState},
         settings::{BackendOpener, OpenError, PolicySettings},
+        shared_state::SharedBackendState,
         state::EngineState,
         timers::TimerKind,
     },
@@ -154,8 +155,7 @@ impl EngineState {
         match policy.as_ref().and_then(|policy| policy.backend()) {
             None => {
                 let (phase, applied) = match opener.open(&settings.backend) {
-                    Ok(client) => {
-                        let opened = OpenedBackend::new(client, &settings.backend);
+                    Ok(opened) => {
                         let backend = self.start_backend(opened, metrics, &settings);
                         (PolicyPhase::Serving(backend), ApplyResult::Serving)
                     }
@@ -167,7 +167,7 @@ impl EngineState {
                 self.set_policy(settings, phase);
                 applied
             }
-            Some(backend) if backend.opened.config.can_serve(&settings.backend) => {
+            Some(backend) if backend.config.can_serve(&settings.backend) => {
                 self.update_settings(&backend, &settings);
                 self.serve_with(&backend);
                 ApplyResult::Serving
@@ -208,7 +208,7 @@ impl EngineState {
         old: &Rc<PolicyBackend>,
         settings: &Rc<PolicySettings>,
     ) -> Result<(), OpenError> {
-        if old.predecessors.borrow().len() >= MAX_PREDECESSORS {
+        if old.predecessor_count() >= MAX_PREDECESSORS {
             let message = format!(
                 "{MAX_PREDECESSORS} earlier versions of spec.backend still have leases; this one \
                  takes effect when one of them has none"
@@ -217,12 +217,18 @@ impl EngineState {
             return Err(OpenError { reason, message });
         }
 
-        let client = opener.open_replacement(&settings.backend)?;
-        let opened = OpenedBackend::new(client, &settings.backend);
+        let opened = opener.open_replacement(&settings.backend)?;
 
         self.update_settings(old, settings);
         let mailbox = Mailbox::new(Arc::clone(&self.wakeups));
-        let backend = Rc::new(old.replace_with(opened, mailbox));
+        let shared = Rc::clone(&old.shared);
+        let backend = Rc::new(PolicyBackend::new(
+            opened,
+            &settings.backend,
+            mailbox,
+            shared,
+        ));
+        backend.succeed(old);
         self.new_backends.push(Rc::clone(&backend));
         self.serve_with(&backend);
 
@@ -331,15 +337,12 @@ impl EngineState {
         // and gets a health check immediately. Unchanged settings must not cause a reconnect,
         // because all policies are applied again every second while one of them is being retried.
         if old != *settings {
-            backend.record_use();
+            backend.client.usage.record();
         }
 
         for backend in backend.with_predecessors() {
             if (old.ttl, old.max_ttl) != (settings.ttl, settings.max_ttl) {
-                backend
-                    .opened
-                    .client
-                    .set_ttls(settings.ttl, settings.max_ttl);
+                backend.client.set_ttls(settings.ttl, settings.max_ttl);
             }
             if old.slot_config != settings.slot_config {
                 self.reconfigure_slots(&backend);
@@ -389,8 +392,7 @@ impl EngineState {
             // A move waits for the leases of all predecessors too (invariant: One backend for each
             // key).
             backend.close_empty_predecessors();
-            let is_empty =
-                backend.slots.borrow().is_empty() && backend.predecessors.borrow().is_empty();
+            let is_empty = backend.slots.is_empty() && backend.predecessor_count() == 0;
             if !backend.shared.is_retiring.get() || !is_empty {
                 continue;
             }
@@ -410,10 +412,15 @@ impl EngineState {
         metrics: &Metrics,
         settings: &Rc<PolicySettings>,
     ) -> Rc<PolicyBackend> {
-        let metrics = metrics.for_policy(settings.name.as_str(), opened.profile.name);
+        let metrics = metrics.for_policy(settings.name.as_str(), opened.backend.profile().name);
         let mailbox = Mailbox::new(Arc::clone(&self.wakeups));
         let shared = Rc::new(SharedBackendState::new(metrics, Rc::clone(settings)));
-        let backend = Rc::new(PolicyBackend::new(opened, mailbox, shared));
+        let backend = Rc::new(PolicyBackend::new(
+            opened,
+            &settings.backend,
+            mailbox,
+            shared,
+        ));
 
         self.new_backends.push(Rc::clone(&backend));
         self.wakeups.driver.wake();

@@ -1,32 +1,19 @@
 //! Reads and changes the [marks](pawl_lock::mark) of keys. [`super::once`] acquires the leases
 //! whose runs they record.
 
-use std::{rc::Rc, sync::Arc, time::Duration};
+use std::{rc::Rc, time::Duration};
 
 use pawl_lock::{
-    Backend, Instant, Key, LossReason, Occurrence,
-    backend::{CallOutcome, RetryAdvice},
-    mark::{LastSuccess, Mark, MarkChange, MarkRequest, MarkResponse},
+    Instant, Key, LossReason, Occurrence,
+    mark::{LastSuccess, MarkChange, MarkRequest, MarkResponse},
     slot::SlotEvent,
 };
 
-use crate::{
-    engine::{
-        AcquireOptions, Engine, EngineError, LeaseId, Policy,
-        backend::PolicyBackend,
-        calls::{query::Query, window::CallClass},
-        leases::ended::LeaseEnd,
-        options::check_keep,
-        waiters::grant::UndeliveredLease,
-    },
-    metrics::BackendOperation,
+use crate::engine::{
+    AcquireOptions, Engine, EngineError, LeaseId, Policy, backend::PolicyBackend,
+    calls::window::CallClass, leases::ended::LeaseEnd, options::check_keep,
+    waiters::grant::UndeliveredLease,
 };
-
-/// The delay before the first retry of a failed mark call.
-const INITIAL_BACKOFF: Duration = Duration::from_millis(50);
-
-/// The maximum delay between retries of a failed mark call.
-const MAX_BACKOFF: Duration = Duration::from_secs(1);
 
 impl Engine {
     /// Marks the run of a lease as done, and releases the lease. Succeeds once the backend has
@@ -143,16 +130,10 @@ impl Engine {
                 .map_or(MarkChange::Forget, MarkChange::ForgetOccurrence),
         };
         let retry_until = lease.deadline.instant().min(started.saturating_add(wait));
-        let read = || read_mark(&key, occurrence.as_ref());
-        let mark = self
-            .call_with_retries(
-                &backend,
-                CallClass::Admitted,
-                &key,
-                read,
-                |_| "ok",
-                retry_until,
-            )
+        let query = self.query(&backend.client, CallClass::Admitted);
+        let mark = query
+            .retrying_until(retry_until)
+            .read_mark(&key, occurrence.as_ref())
             .await?;
         let response = self.change_mark(&backend, &request, retry_until).await?;
 
@@ -190,14 +171,8 @@ impl Engine {
         let backend = policy.serving_backend()?;
         backend.settings().check_key_or_base_allowed(key)?;
 
-        backend.check_load(self.clock().now())?;
-
-        let call = read_mark(key, None);
-        let operation = BackendOperation::Mark;
-        let mark = self
-            .query(&backend, CallClass::New, key, operation, call, |_| "ok")
-            .await
-            .map_err(|error| backend.wrap_error(self.clock().now(), error.into()))?;
+        let query = self.query(&backend.client, CallClass::New);
+        let mark = query.read_mark(key, None).await?;
         Ok(mark.map(|mark| mark.last_success))
     }
 
@@ -210,13 +185,10 @@ impl Engine {
         occurrence: &Occurrence,
         retry_until: Instant,
     ) -> Result<Option<EngineError>, EngineError> {
-        let call = || read_mark(key, Some(occurrence));
-        let summarize = |mark: &Option<Mark>| match mark {
-            Some(Mark { is_done: true, .. }) => "done",
-            _ => "not_done",
-        };
-        let mark = self
-            .call_with_retries(backend, class, key, call, summarize, retry_until)
+        let query = self.query(&backend.client, class);
+        let mark = query
+            .retrying_until(retry_until)
+            .read_mark(key, Some(occurrence))
             .await?;
 
         let done = mark.filter(|mark| mark.is_done);
@@ -233,63 +205,11 @@ impl Engine {
         request: &MarkRequest,
         retry_until: Instant,
     ) -> Result<MarkResponse, EngineError> {
-        let call = || {
-            let request = request.clone();
-            async move |client: Arc<dyn Backend>| client.change_mark(&request).await
-        };
-        let summarize = |response: &MarkResponse| match (response, &request.change) {
-            (MarkResponse::Applied, MarkChange::Add { .. }) => "written",
-            (MarkResponse::Applied, _) => "forgotten",
-            (MarkResponse::NotOwner, _) => "not_owner",
-        };
         let class = match request.change {
             MarkChange::Add { .. } => CallClass::Completion,
             MarkChange::Forget | MarkChange::ForgetOccurrence(_) => CallClass::Admitted,
         };
-        self.call_with_retries(backend, class, &request.key, call, summarize, retry_until)
-            .await
+        let query = self.query(&backend.client, class);
+        query.retrying_until(retry_until).change_mark(request).await
     }
-
-    /// Makes a call for a mark. Retries transient errors with a backoff, as long as the next try
-    /// would start before `retry_until`. The outcome of the final error is unknown if that of any
-    /// try was.
-    async fn call_with_retries<T: 'static, Q: Query<T>>(
-        &self,
-        backend: &Rc<PolicyBackend>,
-        class: CallClass,
-        key: &Key,
-        call: impl Fn() -> Q,
-        summarize: impl Fn(&T) -> &'static str,
-        retry_until: Instant,
-    ) -> Result<T, EngineError> {
-        let mut backoff = INITIAL_BACKOFF;
-        let mut outcome = CallOutcome::NotApplied;
-
-        loop {
-            let operation = BackendOperation::Mark;
-            let attempt = self.query(backend, class, key, operation, call(), &summarize);
-            let error = match attempt.await {
-                Ok(response) => return Ok(response),
-                Err(error) => error,
-            };
-
-            if error.outcome() == CallOutcome::Unknown {
-                outcome = CallOutcome::Unknown;
-            }
-            let has_time = self.clock().now().saturating_add(backoff) < retry_until;
-            if error.retry_advice() != RetryAdvice::Backoff || !has_time {
-                let error = error.with_outcome(outcome);
-                return Err(backend.wrap_error(self.clock().now(), error.into()));
-            }
-
-            self.clock().sleep(backoff).await;
-            backoff = (backoff * 2).min(MAX_BACKOFF);
-        }
-    }
-}
-
-fn read_mark(key: &Key, occurrence: Option<&Occurrence>) -> impl Query<Option<Mark>> + use<> {
-    let key = key.clone();
-    let occurrence = occurrence.cloned();
-    async move |client: Arc<dyn Backend>| client.read_mark(&key, occurrence.as_ref()).await
 }

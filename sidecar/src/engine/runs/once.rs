@@ -82,13 +82,9 @@ impl Engine {
         // after another, and try-locks would be told that the run is in progress. A transient
         // error is ignored here, because the acquire below waits for the backend or reports its own
         // error.
-        let done = match backend.check_load(started) {
-            Ok(()) => {
-                self.check_done(&backend, CallClass::New, &key, &occurrence, started)
-                    .await
-            }
-            Err(overloaded) => Err(overloaded),
-        };
+        let done = self
+            .check_done(&backend, CallClass::New, &key, &occurrence, started)
+            .await;
         // The policy may have changed during the call.
         backend = self.state().serving_backend(policy)?;
         let waiter = match done {

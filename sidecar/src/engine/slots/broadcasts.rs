@@ -55,7 +55,7 @@ impl BroadcastQueue {
 
             self.current = None;
             let (event, backend) = self.waiting.pop_front()?;
-            let slots = backend.slots.borrow().values().copied().collect();
+            let slots = backend.slots.by_key.borrow().values().copied().collect();
             self.current = Some((event, slots));
         }
     }

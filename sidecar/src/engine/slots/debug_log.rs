@@ -1,23 +1,20 @@
 //! Debug logs with which one key can be followed from its request to its release.
 //!
-//! The engine logs at the boundary of the slots: the events that go in, the actions that come out,
-//! and each backend call. Every line has the fields `policy` and `key`. The field `lease` numbers
+//! The engine logs at the boundary of the slots: the events that go in, and the actions that come
+//! out. [`calls`](crate::engine::calls) logs each backend call.
+//!
+//! Every line has the fields `policy` and `key`. The field `lease` numbers
 //! the leases of one key. It is not the secret [`LeaseId`](crate::engine::LeaseId), which is never logged.
 
-use std::time::Duration;
-
 use pawl_lock::{
-    BackendError, Instant, Key,
-    backend::{AbandonResponse, AcquireResponse, BusyReason, RenewResponse},
-    slot::{AcquireRefusal, CallResponse, LeaseChange, SlotAction, SlotEvent, WaiterId},
+    Instant,
+    backend::BusyReason,
+    slot::{AcquireRefusal, LeaseChange, SlotAction, SlotEvent, WaiterId},
 };
 use tracing::Level;
 
 use super::SlotEntry;
-use crate::{
-    engine::{EngineError, backend::PolicyBackend, options::AcquireKeys},
-    metrics::BackendOperation,
-};
+use crate::engine::{EngineError, backend::PolicyBackend, options::AcquireKeys};
 
 /// Logs a debug event with the policy and key of a [`SlotEntry`].
 macro_rules! slot_debug {
@@ -137,60 +134,4 @@ pub(crate) fn action(entry: &SlotEntry, now: Instant, action: &SlotAction) {
         | SlotAction::RenewFinished { .. }
         | SlotAction::RetentionEnded { .. } => {}
     }
-}
-
-/// Logs a finished backend call. `key` is `None` for a health check.
-pub(crate) fn call(
-    backend: &PolicyBackend,
-    key: Option<&Key>,
-    operation: BackendOperation,
-    elapsed: Duration,
-    result: Result<&str, &BackendError>,
-) {
-    let operation = operation.as_str();
-    let key = key.map(Key::as_str);
-
-    match result {
-        Ok(result) => tracing::debug!(
-            policy = %backend.settings().name,
-            key,
-            operation,
-            result,
-            ?elapsed,
-            "backend call finished"
-        ),
-        Err(error) => tracing::debug!(
-            policy = %backend.settings().name,
-            key,
-            operation,
-            result = error.category().as_str(),
-            outcome = ?error.outcome(),
-            %error,
-            ?elapsed,
-            "backend call failed"
-        ),
-    }
-}
-
-/// Summarizes a response for the field `result` of [`call`], and for the metric of renewals.
-pub(crate) fn summarize(response: &CallResponse) -> Result<&'static str, &BackendError> {
-    Ok(match response {
-        CallResponse::Acquire(result) => match result.as_ref()? {
-            AcquireResponse::Granted(_) => "granted",
-            AcquireResponse::Busy(_) => "busy",
-        },
-        CallResponse::Renew(result) => match result.as_ref()? {
-            RenewResponse::Extended { .. } => "extended",
-            RenewResponse::NotOwner => "not_owner",
-        },
-        CallResponse::Release(result) => match result.as_ref()?.next {
-            None => "released",
-            Some(AcquireResponse::Granted(_)) => "released_and_granted",
-            Some(AcquireResponse::Busy(_)) => "released_and_busy",
-        },
-        CallResponse::Abandon(result) => match result.as_ref()? {
-            AbandonResponse::Settled => "settled",
-            AbandonResponse::Unsettled => "unsettled",
-        },
-    })
 }

@@ -1,12 +1,14 @@
 //! The loop that delivers events to the slots and executes the actions that they return.
 
+use std::rc::Rc;
+
 use pawl_lock::{
     Instant, LeaseRef,
     slot::{LeaseChange, SlotAction},
 };
 
 use super::{EngineLifecycle, EngineState};
-use crate::engine::{SlotId, calls::queues::RequestedCall, slots::LeaseHolder, timers::TimerKind};
+use crate::engine::{SlotId, calls::call::RequestedCall, slots::LeaseHolder, timers::TimerKind};
 
 /// The maximum number of timers that the driver fires before it yields to other tasks on the
 /// thread. This is more than the number of calls that it polls, so that under load due renewals
@@ -59,9 +61,24 @@ impl EngineState {
             }
             SlotAction::RetentionEnded { is_reused } => {
                 if let Some(entry) = self.slots.get(slot) {
-                    entry.backend.retention.borrow_mut().record(is_reused);
+                    entry.backend.slots.retention.borrow_mut().record(is_reused);
                 }
             }
+        }
+    }
+
+    /// Starts the call that a slot has requested.
+    pub(crate) fn start_call(&mut self, now: Instant, call: RequestedCall) {
+        let Some(entry) = self.slots.get(call.slot) else {
+            return;
+        };
+
+        let client = Rc::clone(&entry.backend.client);
+        if let Some(at) = self
+            .calls
+            .start_slot_call(now, &client, call, &mut self.slots)
+        {
+            self.timers.wake_by(at);
         }
     }
 

@@ -212,7 +212,8 @@ fn behind_independent_servers_existing_holds_serve_no_new_lease() {
             harness.release(&lease.lease_id).await.unwrap();
         }
 
-        let finding = Finding::fatal(status_reasons::INDEPENDENT_SERVERS, "two servers");
+        let finding =
+            Finding::distrusting_holds(status_reasons::INDEPENDENT_SERVERS, "two servers");
         *harness.script.findings.lock().unwrap() = vec![finding];
         harness.advance_secs(31).await;
         assert!(!is_backend_ready(&harness));

@@ -145,8 +145,8 @@ fn collection_sizes(harness: &Harness) -> Vec<usize> {
     let series = families.iter().map(|family| family.get_metric().len());
     let backend = harness.policy().backend().unwrap();
     let state = harness.engine.state();
-    let slots = backend.slots.borrow();
-    let spare = backend.spare_slots.borrow();
+    let slots = backend.slots.by_key.borrow();
+    let spare = backend.slots.spare.borrow();
 
     let others = [
         series.sum(),

@@ -142,11 +142,7 @@ impl EngineState {
             for key in keys.clone() {
                 settings.check_key_allowed(key)?;
             }
-            // A run has passed this check before it read its mark.
-            if options.once.is_none() {
-                backend.check_load(now)?;
-            }
-            self.admit(now, &backend, keys)?;
+            self.admit(now, &backend, &options, keys)?;
         } else if options.skips_if_held && self.waiters.len() >= self.limits.waiters {
             let limit = self.limits.waiters;
             return Err(EngineError::limit_reached(LimitKind::Waiters, limit));
@@ -186,14 +182,20 @@ impl EngineState {
         Ok(id)
     }
 
-    /// Fails if the backend may grant nothing, or if the policy or the sidecar has no room for
-    /// another request for `keys`. A request is admitted once, before it has a place in any queue.
+    /// Fails if the backend is overloaded or may grant nothing, or if the policy or the sidecar has
+    /// no room for another request for `keys`. A request is admitted once, before it has a place in
+    /// any queue.
     pub(crate) fn admit<'a>(
         &self,
         now: Instant,
         backend: &PolicyBackend,
+        options: &AcquireOptions,
         keys: impl Iterator<Item = &'a Key> + Clone,
     ) -> Result<(), EngineError> {
+        // A run has begun with a query, which has admitted it.
+        if options.once.is_none() {
+            backend.client.admit(now)?;
+        }
         backend.check_may_grant(now)?;
 
         let max_waiters = backend.shared.settings.borrow().max_waiters as usize;
@@ -223,8 +225,8 @@ impl EngineState {
             waiter.queue_guard = self.slots.add_waiter(slot);
 
             let entry = self.slots.get(slot);
-            let may_retain =
-                entry.is_some_and(|entry| entry.backend.retention.borrow_mut().should_retain());
+            let may_retain = entry
+                .is_some_and(|entry| entry.backend.slots.retention.borrow_mut().should_retain());
             self.slots
                 .push(slot, SlotEvent::Acquire(waiter.to_slot_request(may_retain)));
         }
@@ -268,7 +270,7 @@ impl EngineState {
                 retry_after: retry_in,
                 permits: None,
             },
-            AcquireRefusal::Backend(error) => entry.backend.wrap_error(now, error),
+            AcquireRefusal::Backend(error) => entry.backend.client.wrap_error(now, error),
             AcquireRefusal::Draining(_) => self.draining_error(&entry.backend),
         };
 
@@ -330,7 +332,7 @@ impl EngineState {
         permits: &[Key],
     ) -> Option<EngineError> {
         let waiter = self.waiters.get(id)?;
-        let slots_by_key = waiter.backend.slots.borrow();
+        let slots_by_key = waiter.backend.slots.by_key.borrow();
         let permit_slots = permits.iter().filter_map(|key| slots_by_key.get(key));
 
         let error = std::iter::once(&waiter.slot)
@@ -339,7 +341,7 @@ impl EngineState {
             .filter(|entry| !entry.usage.has_no_users())
             .filter_map(|entry| entry.slot.blocking_error())
             .find(|error| error.recovers_at().is_none())?;
-        Some(waiter.backend.wrap_error(now, Arc::clone(error)))
+        Some(waiter.backend.client.wrap_error(now, Arc::clone(error)))
     }
 
     /// Fails all waiters with `error`. If `only_backend` is set, fails just the waiters of that

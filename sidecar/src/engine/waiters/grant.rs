@@ -188,9 +188,9 @@ impl EngineState {
             return Ok(());
         };
 
-        let checked = backend.opened.client.check_wall_clocks();
+        let checked = backend.client.check_wall_clocks();
         checked
-            .map_err(|error| backend.wrap_error(now, error.into()))
+            .map_err(|error| backend.client.wrap_error(now, error.into()))
             .inspect_err(|_| self.release_now(now, id))
     }
 
@@ -250,7 +250,9 @@ impl Engine {
         let now = self.clock().now();
         if !state.is_fresh(now, id) {
             let backend = &state.leases.get(id)?.backend;
-            return Err(backend.wrap_error(now, backend.timeout_error().into()));
+            return Err(backend
+                .client
+                .wrap_error(now, backend.client.timeout_error().into()));
         }
         Ok(renewed)
     }
