@@ -98,6 +98,9 @@
 //! * **Sealed holds.** After [`Slot::seal`], a hold serves no further lease and is not retained.
 //!   Its release tells the backend to keep the key closed for the remainder of the lease's
 //!   `minHold`, so `minHold` is enforced even after this process has exited.
+//! * **Postponed releases.** The response to a [break](crate::breaks) is stored with the hold, and
+//!   ends with it. So after [`SlotEvent::PostponeRelease`], the slot holds a release or an abandon
+//!   call back until that response can have been read. To its waiters, that is only a slow call.
 //!
 //! [`Deadline`]: crate::Deadline
 //! [`HoldId`]: crate::HoldId
@@ -115,6 +118,7 @@ use jitter::Jitter;
 use lease_set::ActiveLeases;
 use leases::EndedLease;
 use phase::{Hold, RemoteWaiterState, SlotPhase};
+use postponement::Postponement;
 use queue::{LocalWaiter, WaiterQueue};
 pub use retention::RetentionStats;
 use serve::Admission;
@@ -138,6 +142,7 @@ mod lease_set;
 mod leases;
 mod phase;
 mod poll;
+mod postponement;
 mod queue;
 mod refuse;
 mod retention;
@@ -244,6 +249,7 @@ pub struct Slot {
     /// The id and start time of the call in flight. If the hold ends first, the call outlives the
     /// phase that started it.
     call_in_flight: Option<(CallId, Instant)>,
+    postponement: Postponement,
     /// The oldest known waiter of another sidecar.
     remote_waiter: Option<RemoteWaiterState>,
     /// Whether the backend has hinted that the key may be free. If so, the next acquire is sent
@@ -305,6 +311,7 @@ impl Slot {
             leases: ActiveLeases::default(),
             phase: SlotPhase::Free { retry_at: None },
             call_in_flight: None,
+            postponement: Postponement::default(),
             remote_waiter: None,
             may_be_free: false,
             may_id_be_public: false,
@@ -383,12 +390,15 @@ impl Slot {
                     hold.mark_unconfirmed(now);
                 }
             }
+            SlotEvent::SealHold => self.seal_hold(),
+            SlotEvent::PostponeRelease { until } => self.postponement.until = until,
             SlotEvent::Tick => {}
             SlotEvent::Reconfigure(config) => self.config = config,
             SlotEvent::Drain(reason) => self.drain(now, reason, actions),
             SlotEvent::Shutdown(mode) => self.shut_down(now, mode, actions),
         }
 
+        self.resume_release(now, actions);
         self.advance(now, actions);
     }
 
@@ -590,10 +600,15 @@ impl Slot {
             SlotPhase::Holding(hold) => Some(self.next_hold_wake(hold)),
         };
 
-        [waiter_timeout, phase_wake, self.leases.next_end()]
-            .into_iter()
-            .flatten()
-            .min()
+        [
+            waiter_timeout,
+            phase_wake,
+            self.leases.next_end(),
+            self.postponement.due_at(),
+        ]
+        .into_iter()
+        .flatten()
+        .min()
     }
 
     /// Returns the next instant at which the hold needs attention: its deadline, its next renewal,

@@ -342,14 +342,6 @@ impl SlotTable {
         }
     }
 
-    /// Calls [`Slot::seal_hold`], and queues the event that must follow it.
-    pub(crate) fn seal_hold(&mut self, id: SlotId) {
-        if let Some(entry) = self.entries.get_mut(id) {
-            entry.slot.seal_hold();
-            self.push(id, SlotEvent::Tick);
-        }
-    }
-
     /// Handles a slot whose last user has left. The slot is drained if the sidecar is shutting down
     /// or its backend is retiring. Otherwise it becomes *spare*, a candidate for eviction.
     fn handle_unused(&mut self, id: SlotId, is_draining: bool) {

@@ -10,9 +10,8 @@ use pawl_kit::clock::Clock;
 use pawl_lock::{Owner, PolicyName, slot::SlotAction};
 
 use super::{
-    EngineError, EngineLimits, SlotId,
+    EngineError, EngineLimits,
     backend::PolicyBackend,
-    breaks::postponed_releases::PostponedRelease,
     calls::executor::CallExecutor,
     leases::table::LeaseTable,
     policy::Policy,
@@ -42,8 +41,6 @@ pub(crate) struct EngineState {
     pub(crate) calls: CallExecutor,
     /// Backends that were just opened. The driver starts a supervisor for each.
     pub(crate) new_backends: Vec<Rc<PolicyBackend>>,
-    /// The slots whose holds must stay at the backend, because they carry the response to a break.
-    pub(crate) postponed_releases: BTreeMap<SlotId, PostponedRelease>,
     pub(crate) lifecycle: EngineLifecycle,
     /// A buffer for the actions that slots return. It is reused so that handling an event does not
     /// allocate.
@@ -82,7 +79,6 @@ impl EngineState {
             timers: TimerQueue::new(Arc::clone(&wakeups)),
             calls: CallExecutor::new(Arc::clone(&wakeups)),
             new_backends: Vec::new(),
-            postponed_releases: BTreeMap::new(),
             lifecycle: EngineLifecycle::Serving,
             actions: Vec::new(),
             wakeups,

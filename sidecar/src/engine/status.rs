@@ -294,7 +294,7 @@ impl StatusReporter {
                 backend_ready_condition(&state.phase, &health),
             ],
             findings: health.findings().iter().map(to_report).collect(),
-            earlier_backends: backend.map_or(0, |it| it.predecessors.borrow().len()),
+            earlier_backends: backend.map_or(0, |it| it.predecessor_count()),
             held: gauge(|metrics| &metrics.held),
             waiters: gauge(|metrics| &metrics.waiters),
             losses: LiveLosses(

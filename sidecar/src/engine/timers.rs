@@ -11,8 +11,6 @@ use super::{SlotId, wakeups::Wakeups};
 pub(crate) enum TimerKind {
     /// Send a tick to a slot.
     SlotTick(SlotId),
-    /// Stop postponing the release of a slot.
-    ResumeRelease(SlotId),
     /// Renew the keys that a multi-key waiter has acquired so far.
     RenewAcquiredKeys(WaiterId),
     /// Revoke the leases that a withdrawn policy still has.

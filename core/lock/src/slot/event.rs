@@ -207,6 +207,16 @@ pub enum SlotEvent {
     /// [`crate::backend::BackendEvent::Resync`], and in place of a handover that it withholds. In
     /// both cases a message may have published the attempt's id, so no later handover is trusted.
     Reconnected,
+    /// Another sidecar has asked to break a lease, so an exclusive hold serves no further one. A
+    /// shared hold is not sealed: its other leases may last for ever, and would keep all new ones
+    /// out.
+    SealHold,
+    /// The hold carries the response to a break, so no call may end it yet (rule: Postponed
+    /// releases).
+    PostponeRelease {
+        /// When a call may end it. This replaces the instant of an earlier event.
+        until: Instant,
+    },
     /// The instant returned by [`super::Slot::next_wake`] has been reached.
     Tick,
     /// The policy changed. Active leases keep their old configuration until their owners next renew

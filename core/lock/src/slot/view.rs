@@ -98,11 +98,8 @@ impl Slot {
         Some(hold.attempt.id)
     }
 
-    /// Lets an exclusive hold serve no further lease. The driver must send an event afterwards.
-    ///
-    /// A shared hold is not sealed. Its other leases may last for ever, and would keep all new ones
-    /// out.
-    pub fn seal_hold(&mut self) {
+    /// Handles [`super::SlotEvent::SealHold`].
+    pub(super) fn seal_hold(&mut self) {
         if let SlotPhase::Holding(hold) = &mut self.phase
             && hold.attempt.mode == LockMode::Exclusive
         {

@@ -210,3 +210,26 @@ fn lock_delay_applies_after_a_loss_but_not_after_a_release() {
     harness.release(lease);
     harness.take_grant();
 }
+
+#[test]
+fn a_release_waits_for_the_latest_postponement_and_for_no_other() {
+    for postponements_ms in [&[][..], &[500], &[4_500, 500], &[100, 500]] {
+        let (mut harness, lease) = SlotHarness::with_lease(7);
+        for &ms in postponements_ms {
+            let until = harness.now.saturating_add(Duration::from_millis(ms));
+            harness.handle(SlotEvent::PostponeRelease { until });
+        }
+
+        harness.handle(SlotEvent::Release(lease));
+        if !postponements_ms.is_empty() {
+            harness.advance_ms(499).handle(SlotEvent::Tick);
+            harness.assert_no_call();
+            harness.advance_ms(1);
+            assert_eq!(harness.slot.next_wake(), Some(harness.now));
+            harness.handle(SlotEvent::Tick);
+        }
+
+        let call = harness.take_backend_call();
+        assert!(matches!(call, BackendCall::Release(_)), "{call:?}");
+    }
+}

@@ -96,11 +96,22 @@ fn fault_step() -> impl Strategy<Value = PlanStep> {
         6 => (0..SIDECARS, fault).prop_map(|(sidecar, fault)| PlanStep::InjectFault { sidecar, fault }),
         2 => (0..SIDECARS, delivery).prop_map(|(sidecar, delivery)| PlanStep::SetDelivery { sidecar, delivery }),
         2 => (0..SIDECARS, 10_u64..6_000).prop_map(|(sidecar, ms)| PlanStep::Suspend { sidecar, ms }),
-        1 => any::<(usize, bool)>().prop_map(|(pick, is_broken)| PlanStep::Revoke { pick, is_broken }),
+        1 => any::<(usize, bool)>().prop_map(revocation),
         1 => (0..SIDECARS).prop_map(|sidecar| PlanStep::Drain { sidecar }),
         1 => (0..SIDECARS, any::<bool>()).prop_map(|(sidecar, lets_holds_expire)| PlanStep::Shutdown { sidecar, lets_holds_expire }),
         1 => (0..SIDECARS).prop_map(|sidecar| PlanStep::Reconnect { sidecar }),
     ]
+}
+
+/// Makes half of the breaks remote ones. It draws no further number, which would change the plans
+/// of the saved seeds.
+fn revocation((pick, is_broken): (usize, bool)) -> PlanStep {
+    let response_ms = pick as u64 % 10_000;
+    if is_broken && response_ms < 5_000 {
+        PlanStep::RemoteBreak { pick, response_ms }
+    } else {
+        PlanStep::Revoke { pick, is_broken }
+    }
 }
 
 /// Generates a plan: a list of steps, each with its delay in milliseconds after the previous one.

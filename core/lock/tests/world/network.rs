@@ -88,6 +88,11 @@ impl World {
                     sidecar.calls.is_empty(),
                     "at most one call may be in flight"
                 );
+                let ends_hold = matches!(call, BackendCall::Release(_) | BackendCall::Abandon(_));
+                assert!(
+                    !ends_hold || self.now >= sidecar.response_kept_until,
+                    "a hold must stay until the response to a break can have been read"
+                );
                 sidecar.calls.insert(id, call.clone());
                 let fault = sidecar.next_fault.take();
                 sidecar.is_last_call_faulty = fault.is_some();

@@ -44,6 +44,11 @@ pub(crate) enum PlanStep {
         pick: usize,
         is_broken: bool,
     },
+    /// Another sidecar breaks a lease, and the response has to stay for `response_ms`.
+    RemoteBreak {
+        pick: usize,
+        response_ms: u64,
+    },
     /// Suspends the sidecar's process for `ms` milliseconds.
     Suspend {
         sidecar: usize,
@@ -194,6 +199,7 @@ impl World {
                     self.send_event(sidecar, SlotEvent::Revoke { lease, reason });
                 }
             }
+            PlanStep::RemoteBreak { pick, response_ms } => self.break_remotely(pick, response_ms),
             PlanStep::Suspend { sidecar, ms } => {
                 let until = self.now.saturating_add(Duration::from_millis(ms));
                 let suspended_until = &mut self.sidecars[sidecar].suspended_until;
@@ -246,6 +252,20 @@ impl World {
             }
             PlanStep::Reconnect { sidecar } => self.send_event(sidecar, SlotEvent::Reconnected),
         }
+    }
+}
+
+impl World {
+    fn break_remotely(&mut self, pick: usize, response_ms: u64) {
+        let Some((sidecar, lease)) = pick_item(self.leases.keys(), pick) else {
+            return;
+        };
+
+        let until = self.now.saturating_add(Duration::from_millis(response_ms));
+        let reason = LossReason::Broken;
+        self.send_event(sidecar, SlotEvent::SealHold);
+        self.send_event(sidecar, SlotEvent::PostponeRelease { until });
+        self.send_event(sidecar, SlotEvent::Revoke { lease, reason });
     }
 }
 

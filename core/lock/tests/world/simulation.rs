@@ -73,6 +73,8 @@ pub(crate) struct SimulatedSidecar {
     /// The lease renewals that have no response yet.
     pub(crate) renewals: BTreeMap<RenewId, LeaseRef>,
     pub(crate) is_draining: bool,
+    /// Until when the response to a break has to stay with the sidecar's hold.
+    pub(crate) response_kept_until: Instant,
     /// When one of the sidecar's waiters last disconnected or was refused.
     pub(crate) waiter_left_at: Instant,
     /// Since when the sidecar has had waiters while the server has a hold that the slot does not
@@ -185,6 +187,7 @@ impl World {
             wake_at: None,
             renewals: BTreeMap::new(),
             is_draining: false,
+            response_kept_until: Instant::default(),
             waiter_left_at: Instant::default(),
             unknown_hold_since: None,
             is_last_call_faulty: false,
@@ -239,6 +242,7 @@ impl World {
                     | PlanStep::Drain { .. }
                     | PlanStep::Shutdown { .. }
                     | PlanStep::Revoke { .. }
+                    | PlanStep::RemoteBreak { .. }
                     | PlanStep::Reconnect { .. }
             )
         });
@@ -401,6 +405,9 @@ impl World {
         }
 
         sidecar.is_draining |= matches!(event, SlotEvent::Drain(_) | SlotEvent::Shutdown(_));
+        if let SlotEvent::PostponeRelease { until } = event {
+            sidecar.response_kept_until = until;
+        }
         if matches!(event, SlotEvent::Shutdown(ShutdownMode::Release)) {
             // The sidecar's applications have exited, so no owner relies on a lease any more.
             self.reported_expiries

@@ -5,6 +5,7 @@ use std::{collections::VecDeque, rc::Rc, time::Duration};
 use pawl_lock::{
     FencingToken, HoldId, Key,
     breaks::{BreakMessage, BreakNote, BreakWrite, MAX_REPORTED_LEASES, ReportedLease},
+    slot::SlotEvent,
 };
 
 use super::request::{MAX_POLL_INTERVAL, truncate_leases};
@@ -89,8 +90,11 @@ async fn respond(
     let written = written.await;
 
     if matches!(response.note.message, BreakMessage::Broken(_)) {
-        let read_by = engine.clock().now().saturating_add(RESPONSE_LIFETIME);
-        engine.state().postpone_release(slot, read_by);
+        let now = engine.clock().now();
+        let until = now.saturating_add(RESPONSE_LIFETIME);
+        let mut state = engine.state();
+        state.slots.push(slot, SlotEvent::PostponeRelease { until });
+        state.settle(now);
     }
     written
 }
@@ -121,7 +125,7 @@ fn execute(
 ) -> BreakMessage {
     let now = engine.clock().now();
     let mut state = engine.state();
-    state.slots.seal_hold(slot);
+    state.slots.push(slot, SlotEvent::SealHold);
     state.settle(now);
 
     let mut leases: Vec<ReportedLease> = state
@@ -138,7 +142,9 @@ fn execute(
     {
         // The write may wait in its queue for one timeout, and then take another.
         let written_by = now.saturating_add(backend.client.call_timeout() * 2);
-        state.postpone_release(slot, written_by.saturating_add(RESPONSE_LIFETIME));
+        let until = written_by.saturating_add(RESPONSE_LIFETIME);
+        state.slots.push(slot, SlotEvent::PostponeRelease { until });
+        state.settle(now);
         if let Ok(mut broken) = state.break_lease(now, backend, key, token, reason) {
             broken.free_in = broken.free_in.max(RESPONSE_LIFETIME);
             return BreakMessage::Broken(broken);

@@ -19,7 +19,7 @@ use super::{
     history::{History, LeaseHistory},
 };
 use crate::engine::{
-    EngineError, IdMap, LeaseEvent, LeaseId, LimitKind, SlotId,
+    EngineError, IdMap, LeaseEvent, LeaseId, LimitKind,
     backend::PolicyBackend,
     slots::leased_keys::{LeasedKey, LeasedKeys},
 };

@@ -69,6 +69,7 @@ pub(crate) fn event(entry: &SlotEntry, now: Instant, event: &SlotEvent) {
         SlotEvent::Granted { .. } => slot_debug!(entry, "key was handed over"),
         SlotEvent::SessionLost { session } => slot_debug!(entry, session, "backend session lost"),
         SlotEvent::Reconnected => slot_debug!(entry, "backend reconnected"),
+        SlotEvent::SealHold => slot_debug!(entry, "another sidecar wants to break a lease"),
         SlotEvent::Drain(reason) => slot_debug!(entry, reason = reason.as_str(), "draining"),
         SlotEvent::Shutdown(mode) => slot_debug!(entry, ?mode, "shutting down"),
 
@@ -77,6 +78,7 @@ pub(crate) fn event(entry: &SlotEntry, now: Instant, event: &SlotEvent) {
         | SlotEvent::Touch(_)
         | SlotEvent::Attach { .. }
         | SlotEvent::Revoke { .. }
+        | SlotEvent::PostponeRelease { .. }
         | SlotEvent::CallFinished { .. }
         | SlotEvent::Reconfigure(_) => {}
     }

@@ -49,7 +49,7 @@ impl EngineState {
                     call,
                     timeout,
                 };
-                self.start_or_postpone_call(now, call);
+                self.start_call(now, call);
             }
             SlotAction::Grant { waiter, grant } => self.handle_grant(now, slot, waiter, &grant),
             SlotAction::Refuse { waiter, refusal } => {
@@ -68,7 +68,7 @@ impl EngineState {
     }
 
     /// Starts the call that a slot has requested.
-    pub(crate) fn start_call(&mut self, now: Instant, call: RequestedCall) {
+    fn start_call(&mut self, now: Instant, call: RequestedCall) {
         let Some(entry) = self.slots.get(call.slot) else {
             return;
         };
@@ -120,7 +120,6 @@ impl EngineState {
             };
             match timer {
                 TimerKind::SlotTick(id) => self.slots.push_tick(id),
-                TimerKind::ResumeRelease(id) => self.resume_release(now, id),
                 TimerKind::RenewAcquiredKeys(waiter) => self.renew_acquired_keys(now, waiter),
                 TimerKind::WithdrawalTimeout(policy) => {
                     self.handle_withdrawal_timeout(now, &policy);
