@@ -13,10 +13,20 @@
 //! * To *settle* is to deliver all queued events to the slots and execute the resulting actions.
 //!
 //! # Layout
-//! * [`operations`]: the methods of [`Engine`], grouped by operation.
-//! * [`state`]: the tables of slots, leases, waiters, timers and backend calls.
-//! * [`driver`]: the task that polls backend calls and timers, and supervises the backends.
-//! * The other modules define the types of the engine's public interface.
+//! Each folder has one subject, and imports only from those that this list has before it:
+//!
+//! * [`calls`]: every call to a backend, from its admission to its metrics.
+//! * [`backend`]: the open backend of a policy, its health and its events.
+//! * [`slots`]: the slot of each key.
+//! * [`leases`]: what applications hold, and its history.
+//! * [`waiters`]: the callers of an acquire, until their grant or refusal.
+//! * [`inspect`]: who holds and waits for keys.
+//! * [`runs`], [`permits`] and [`breaks`]: what is composed of the above.
+//! * [`policies`]: adding, editing and removing policies.
+//! * [`driver`]: the task that polls calls and timers, and supervises the backends.
+//!
+//! [`state`] owns the tables of all subjects, and delivers the slots' actions to them. The other
+//! files define the types of the engine's interface.
 //!
 //! # Guarantees
 //! * Dropping a [`WaiterHandle`] removes the waiter from the queue immediately, and releases a

@@ -1,4 +1,4 @@
-//! A bounded history of ended leases, so that their owners can find out how they ended.
+//! Remembers a bounded number of ended leases, so that their owners can find out how they ended.
 
 use std::{collections::VecDeque, sync::Arc, time::Duration};
 
@@ -22,14 +22,14 @@ pub(crate) enum LeaseEnd {
 
 /// The limits for lost leases. Losses are tracked separately from releases, because an owner must
 /// learn of a loss no matter how many other leases are released in the meantime.
-const LOST_LIMITS: HistoryLimits = HistoryLimits {
+const LOST_LIMITS: MemoryLimits = MemoryLimits {
     max_entries: 10_000,
     max_age: Duration::from_mins(10),
 };
 
 /// The limits for released leases, which are remembered so that a repeated release gets a clear
 /// response.
-const RELEASED_LIMITS: HistoryLimits = HistoryLimits {
+const RELEASED_LIMITS: MemoryLimits = MemoryLimits {
     max_entries: 4_096,
     max_age: Duration::from_mins(1),
 };
@@ -51,7 +51,7 @@ pub(crate) struct EndedLeases {
 
 /// How many ended leases of one kind are remembered, and for how long.
 #[derive(Clone, Copy)]
-struct HistoryLimits {
+struct MemoryLimits {
     max_entries: usize,
     max_age: Duration,
 }

@@ -84,7 +84,7 @@ impl Engine {
             .unwrap_or(LossReason::GivenUp);
         drop(state);
 
-        // Whether or not the lease was still active, the history says how it has ended.
+        // Whether or not the lease was still active, the ended leases say how it has ended.
         drop(self.begin_end(id, LeaseEnd::Lost(reason), SlotEvent::ReleaseWithDelay));
         self.state().leases.ended.error_for(id)
     }

@@ -170,13 +170,18 @@ fn a_delayed_forget_does_not_remove_the_mark_of_the_next_run() {
     with_harness(spec, async |harness| {
         let gate = Arc::new(Gate::default());
         script_marks(&harness, ScriptedResponse::Delay(Arc::clone(&gate)));
-        let mut forgetting = pin!(forget(&harness, 0));
+        let mut forgetting = pin!(forget(&harness, 30));
         assert!(poll_once(&mut forgetting).is_none());
+        // The first request times out, and the retry is sent just before the lease ends.
+        for millis in [9_000, 100] {
+            harness.advance(Duration::from_millis(millis)).await;
+            assert!(poll_once(&mut forgetting).is_none());
+        }
         script_marks(&harness, ScriptedResponse::Forward);
         let mut next = harness.begin_acquire("a", run_of("monday", 30)).unwrap();
         assert!(poll_once(&mut next).is_none());
 
-        harness.advance_secs(11).await;
+        harness.advance(Duration::from_millis(1_500)).await;
         let run = next.await.unwrap().lease_id;
         harness.engine.mark_done(&run, None).await.unwrap();
         gate.open();
