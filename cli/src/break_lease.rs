@@ -6,10 +6,15 @@ use std::{
     time::Duration,
 };
 
-use pawl_lock::{FencingToken, Instant, Key, breaks::is_older_than};
+use clap::builder::NonEmptyStringValueParser;
+use pawl_lock::{
+    FencingToken, Instant, Key,
+    breaks::{MAX_REASON_CHARS, is_older_than},
+};
 use serde_json::{Value, json};
 
 use crate::{
+    args::user_at_host,
     clock,
     error::CliError,
     print_stderr, print_stdout,
@@ -30,6 +35,13 @@ const WARNING: &str = "only `pawl run` kills its work when its lease is broken. 
 /// they are. With this delay, one that was granted before the look is still older than the request.
 const AGE_TOLERANCE: Duration = Duration::from_millis(250);
 
+/// Introduces the user and the host in a reason.
+const SIGNATURE_START: &str = " (requested by ";
+
+/// How much longer than its ttls a break at another sidecar may take: for other callers' turns, or
+/// for the longest lock delay.
+const REMOTE_MARGIN: Duration = Duration::from_mins(10);
+
 /// The options of `pawl break`.
 #[derive(Debug, clap::Args)]
 pub(crate) struct BreakOptions {
@@ -42,9 +54,10 @@ pub(crate) struct BreakOptions {
 /// The arguments that `pawl break` and `kubectl pawl break` share.
 #[derive(Debug, clap::Args)]
 pub(crate) struct BreakArgs {
-    /// The reason for breaking the lease, which is sent to its owner and logged by the sidecar
-    #[arg(long, value_name = "TEXT")]
-    pub(crate) reason: String,
+    /// The reason for breaking the lease, which is sent to its owner and logged by the sidecar,
+    /// together with your user and host
+    #[arg(long, value_name = "TEXT", value_parser = NonEmptyStringValueParser::new())]
+    reason: String,
     /// The fencing token of the lease; required if the key has several
     #[arg(long)]
     token: Option<u64>,
@@ -102,7 +115,11 @@ pub(crate) fn break_lease(BreakOptions { args, sidecar }: &BreakOptions) -> Resu
     let call = BreakCall {
         sidecar: &sidecar,
         args,
-        timeout: response_timeout(&holders),
+        timeout: if is_local {
+            RESPONSE_TIMEOUT
+        } else {
+            remote_timeout(&holders)
+        },
         granted_before,
         local_leases,
     };
@@ -125,6 +142,15 @@ fn find_held_key(sidecar: &SidecarClient<'_>, key: &Key) -> Result<Value, CliErr
     let found = describe_key(&state);
 
     if is_free(&state) {
+        // This sidecar may have seen a hold expire, for which new ones would have to wait again. A
+        // request for a token that no lease has makes it remove that hold, and then fails.
+        let body = json!({ "fencingToken": FencingToken::MIN.get(), "reason": "no holder" });
+        let _ = sidecar.post(
+            &sidecar.key_path("breaks", key),
+            &body.to_string(),
+            RESPONSE_TIMEOUT,
+        );
+
         let permits = describe_other_permits(sidecar, key);
         return Err(CliError::Failed(if permits.is_empty() {
             let option = match sidecar.location {
@@ -160,11 +186,11 @@ fn local_leases(state: &Value) -> Vec<Value> {
         .collect()
 }
 
-/// Returns how long to wait for a break, which takes up to two ttls at another sidecar. A holder
+/// Returns how long to wait for a break at another sidecar, which needs up to two ttls. A holder
 /// that is being renewed has at least a third of its ttl left.
-fn response_timeout(holders: &[Value]) -> Duration {
+fn remote_timeout(holders: &[Value]) -> Duration {
     let remaining = holders.iter().map(|it| millis(&it["expiresInMs"])).max();
-    RESPONSE_TIMEOUT.saturating_add(remaining.unwrap_or_default().saturating_mul(6))
+    REMOTE_MARGIN.saturating_add(remaining.unwrap_or_default().saturating_mul(6))
 }
 
 /// What the requests of one `pawl break` have in common.
@@ -233,7 +259,7 @@ impl BreakCall<'_> {
     /// This is not retried, because a repetition would find no lease, and hide the success.
     fn send(&self, lease: &Value) -> Result<Value, CliError> {
         let path = self.sidecar.key_path("breaks", &self.args.key);
-        let body = json!({ "fencingToken": token_of(lease), "reason": self.args.reason });
+        let body = json!({ "fencingToken": token_of(lease), "reason": self.args.signed_reason() });
         self.sidecar.post(&path, &body.to_string(), self.timeout)
     }
 }
@@ -264,6 +290,24 @@ fn describe_break(key: &Key, response: &Value, is_shared: bool) -> String {
 }
 
 impl BreakArgs {
+    /// Returns the reason with the user and the host, unless the plugin for kubectl has added them.
+    pub(crate) fn signed_reason(&self) -> String {
+        let length = self.reason.chars().count();
+        let is_signed = self.reason.contains(SIGNATURE_START) && self.reason.ends_with(')');
+        // The sidecar refuses a reason that is too long, with its limit.
+        if is_signed || length > MAX_REASON_CHARS {
+            return self.reason.clone();
+        }
+
+        let signature = format!("{SIGNATURE_START}{})", user_at_host());
+        let room = MAX_REASON_CHARS.saturating_sub(signature.chars().count());
+        self.reason
+            .chars()
+            .take(room)
+            .chain(signature.chars())
+            .collect()
+    }
+
     /// Returns the lease that has the given token, or the only lease if no token is given.
     pub(crate) fn select<'a, T>(
         &self,

@@ -139,7 +139,7 @@ fn break_lease(cluster: &ClusterOptions, args: &BreakArgs) -> Result<(), CliErro
         &[
             &format!("--policy={}", key.policy),
             &format!("--token={}", lease.lease.fencing_token),
-            &format!("--reason={}", args.reason),
+            &format!("--reason={}", args.signed_reason()),
             "--yes",
             "--",
             &key.key,

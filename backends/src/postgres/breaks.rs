@@ -33,6 +33,7 @@ impl EncodedHold {
             mode: lock_mode(self.shared),
             token: BackendToken::starting_at(self.first).ok()?,
             expires_in: Duration::from_millis(self.left_ms),
+            is_lost: false,
             note: self.note.and_then(|note| note.parse().ok()),
         })
     }

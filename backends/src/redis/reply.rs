@@ -177,6 +177,7 @@ pub fn parse_breaks(text: &str) -> Option<Vec<BreakableHold>> {
             mode: parse_mode(mode)?,
             token: parse_token(token)?,
             expires_in: parse_millis(expires_in)?,
+            is_lost: false,
             note: note.parse().ok(),
         })
     };

@@ -1,13 +1,10 @@
 //! The options of `pawl run`.
 
-use std::{env, ffi::OsString, fmt::Display, io, os::fd::AsFd, process, time::Duration};
+use std::{ffi::OsString, fmt::Display, io, os::fd::AsFd, process, time::Duration};
 
 use clap::ArgGroup;
 use pawl_lock::{Key, Occurrence, Owner, permit::PermitCount};
-use rustix::{
-    process::{Signal, getuid},
-    system::uname,
-};
+use rustix::process::Signal;
 
 use super::{
     occurrence::{self, Period},
@@ -221,11 +218,12 @@ impl RunOptions {
     /// Returns the holder's name, or `None` if the default would not be a valid one.
     pub(super) fn owner(&self) -> Option<Owner> {
         self.lock.owner.clone().or_else(|| {
-            let mut names = ["USER", "LOGNAME"].into_iter().flat_map(env::var);
-            let user = names.find(|name| !name.is_empty());
-            let user = user.unwrap_or_else(|| getuid().as_raw().to_string());
-            let host = uname().nodename().to_string_lossy().into_owned();
-            Owner::try_new(&format!("{user}@{host}:{}", process::id())).ok()
+            Owner::try_new(&format!(
+                "{}:{}",
+                crate::args::user_at_host(),
+                process::id()
+            ))
+            .ok()
         })
     }
 

@@ -91,6 +91,28 @@ fn break_ends_only_the_lease_that_was_meant() {
 }
 
 #[test]
+fn a_break_says_who_has_requested_it() {
+    let (fixture, sidecar) = CliFixture::with_sidecar();
+    let host = fixture.shell("uname -n").assert_exit(0);
+    let signature = format!(" (requested by ann@{})", host.trim());
+
+    let longest = "x".repeat(500);
+    let from_plugin = "INC-8 (requested by bob@laptop)";
+    for (key, reason, expected) in [
+        ("a", "INC-7", format!("INC-7{signature}")),
+        ("b", &longest, format!("xx{signature}")),
+        ("c", from_plugin, format!("{from_plugin}\"")),
+    ] {
+        sidecar.acquire(&format!("-/{key}"), "");
+        let command = format!("USER=ann pawl break -y --reason '{reason}' {key}");
+        fixture.shell(&command).assert_exit(0);
+
+        let line = sidecar.wait_for_log("breaking a lease on request");
+        assert!(line.contains(&expected), "{line}");
+    }
+}
+
+#[test]
 fn completions_and_man_pages_list_the_options() {
     let fixture = CliFixture::new("");
 

@@ -134,7 +134,10 @@ pub trait Backend: Send + Sync + 'static {
     /// still [`MarkResponse::Applied`] as long as that run is the mark's newest.
     async fn change_mark(&self, request: &MarkRequest) -> Result<MarkResponse, BackendError>;
 
-    /// Returns the key's holds with their [break notes](crate::breaks). This writes nothing.
+    /// Returns the key's holds with their [break notes](crate::breaks).
+    ///
+    /// If the server does not expire holds itself, this removes those that have expired, as an
+    /// acquire would. Otherwise every new process would have to wait for their ttl again.
     async fn read_breaks(&self, key: &Key) -> Result<Vec<BreakableHold>, BackendError>;
 
     /// Replaces the note of a hold. Does nothing if the hold has ended, or if its note has the same

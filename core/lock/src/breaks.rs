@@ -21,6 +21,9 @@ use crate::{
     record::codec::{millis, text},
 };
 
+/// The maximum length of the reason for a break, in characters.
+pub const MAX_REASON_CHARS: usize = 500;
+
 /// The maximum number of leases that a response lists.
 pub const MAX_REPORTED_LEASES: usize = 8;
 
@@ -89,10 +92,10 @@ pub struct ReportedLease {
     pub held_for: Duration,
 }
 
-/// A hold that has not expired, as [`crate::Backend::read_breaks`] returns it.
+/// A hold, as [`crate::Backend::read_breaks`] returns it.
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct BreakableHold {
-    /// The id of the hold, or `None` if it has been released and only its `minHold` remains.
+    /// The id of the hold, or `None` if only its `minHold` or its lock delay remains.
     pub id: Option<HoldId>,
     /// Whether the hold is exclusive or shared.
     pub mode: LockMode,
@@ -100,6 +103,9 @@ pub struct BreakableHold {
     pub token: BackendToken,
     /// The time until the hold expires unless it is renewed.
     pub expires_in: Duration,
+    /// Whether the hold has expired. [`Self::expires_in`] is then the rest of its lock delay, after
+    /// which another call removes it.
+    pub is_lost: bool,
     /// The hold's note, if it has one that this version can parse.
     pub note: Option<BreakNote>,
 }

@@ -69,6 +69,7 @@ macro_rules! break_tests {
             breaks::one_of_several_shared_leases_must_be_selected,
             breaks::a_run_is_broken_without_a_running_sidecar,
             breaks::a_break_waits_until_a_dead_holder_has_expired,
+            breaks::a_break_frees_the_key_of_a_dead_holder_for_new_processes,
         );
     };
 }

@@ -6,15 +6,13 @@ use std::{fmt::Display, time::Duration};
 
 use pawl_lock::{
     FencingToken, Key, KeyPrefix, Occurrence, Owner,
+    breaks::MAX_REASON_CHARS,
     duration::{self, DurationSyntax},
     lease::{LockMode, RenewMode},
     name::InvalidNameError,
     permit::PermitCount,
 };
 use serde::{Deserialize, Deserializer, de::Error};
-
-/// The maximum length of the reason for a break, in characters.
-const MAX_REASON_CHARS: usize = 500;
 
 /// The body of an acquire. [`AcquireOptions`](crate::engine::AcquireOptions) explains most fields.
 #[derive(Debug, Default, Deserialize)]

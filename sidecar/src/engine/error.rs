@@ -95,8 +95,8 @@ pub enum EngineError {
     },
     /// Another sidecar keeps its hold, but has not responded to a request to break a lease.
     #[error(
-        "the sidecar that holds {key} did not react within the lease's ttl, and may be an older \
-         version; break the lease at that sidecar"
+        "the sidecar that holds {key} did not react within the lease's ttl; it may still break \
+         the lease, so look at the key before you repeat the request"
     )]
     BreakUnanswered {
         /// The requested key.

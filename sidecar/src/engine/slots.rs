@@ -6,6 +6,7 @@ use std::{cell::Cell, collections::VecDeque, rc::Rc, sync::Arc, time::Duration};
 use pawl_lock::{
     Deadline, HoldId, Instant, Key, LeaseRef, LossReason, PolicyName,
     backend::RemoteWaiter,
+    breaks::BreakWrite,
     lease::{LeaseState, LockMode},
     name::HoldIdGenerator,
     slot::{BackendCall, CallId, CallResponse, Slot, SlotAction, SlotEvent, WaiterId},
@@ -41,6 +42,8 @@ pub(crate) struct SlotEntry {
     pub(crate) usage: Rc<SlotUsage>,
     /// If the key is a gate, when one of its waiters should next look at the permits.
     pub(crate) observe_permits_at: Cell<Instant>,
+    /// The latest responses to requests to break a lease, newest first.
+    break_responses: Vec<BreakWrite>,
     /// When the slot's next tick is scheduled. This is never later than the slot needs it.
     next_tick: Option<Instant>,
     /// Whether the slot had no users at its last cleanup. It ensures that
@@ -204,6 +207,7 @@ impl SlotTable {
             backend: Rc::clone(backend),
             usage: SlotUsage::new(Rc::clone(backend)),
             observe_permits_at: Cell::default(),
+            break_responses: Vec::new(),
             next_tick: None,
             had_no_users: false,
             is_spare: false,
@@ -339,6 +343,19 @@ impl SlotTable {
             if let Some(entry) = self.entries.get_mut(leased.slot) {
                 update(&mut entry.slot, leased.lease);
             }
+        }
+    }
+
+    /// Removes and returns what [`Self::keep_break_responses`] has stored.
+    pub(crate) fn take_break_responses(&mut self, id: SlotId) -> Vec<BreakWrite> {
+        let entry = self.entries.get_mut(id);
+        entry.map_or_default(|entry| std::mem::take(&mut entry.break_responses))
+    }
+
+    /// Keeps responses to breaks for as long as the slot exists.
+    pub(crate) fn keep_break_responses(&mut self, id: SlotId, responses: Vec<BreakWrite>) {
+        if let Some(entry) = self.entries.get_mut(id) {
+            entry.break_responses = responses;
         }
     }
 

@@ -16,24 +16,25 @@ impl Claim {
 }
 
 impl RecordUpdate<'_> {
-    /// Returns the response to [`crate::Backend::read_breaks`].
+    /// Applies [`crate::Backend::read_breaks`] to the record.
     pub fn read_breaks(&mut self) -> Vec<BreakableHold> {
-        self.read_heartbeats();
+        self.remove_expired();
 
+        let context = self.context;
         let describe = |hold: &Claim| {
+            let reopens_at = context.reopens_at(hold, hold.lock_delay);
+            let ends_at = reopens_at.unwrap_or_else(|| context.expires_at(hold));
+            let has_lease = hold.min_hold_until_ms.is_none() && reopens_at.is_none();
             Some(BreakableHold {
-                id: hold.min_hold_until_ms.is_none().then_some(hold.id),
+                id: has_lease.then_some(hold.id),
                 mode: hold.mode,
                 token: hold.backend_token()?,
-                expires_in: self.remaining_lifetime(hold),
+                expires_in: ends_at.saturating_since(context.now),
+                is_lost: reopens_at.is_some(),
                 note: hold.break_note(),
             })
         };
-        let holds = self.record.holds();
-        holds
-            .filter(|hold| self.context.is_valid(hold))
-            .filter_map(describe)
-            .collect()
+        self.record.holds().filter_map(describe).collect()
     }
 
     /// Applies [`crate::Backend::write_break`] to the record. The claim keeps its revision, so the

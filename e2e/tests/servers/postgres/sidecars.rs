@@ -19,6 +19,7 @@ mod advisory {
 
     mod alone {
         scenario_tests!("advisory":
+            breaks::breaks_of_many_keys_at_once_all_succeed,
             bursts::stalls_cause_no_refusal,
             bursts::jitter_causes_no_refusal,
             bursts::distance_causes_few_refusals,

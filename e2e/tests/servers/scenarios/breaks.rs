@@ -2,19 +2,23 @@
 
 use std::{ffi::OsString, time::Duration};
 
+use futures::future::join_all;
 use pawl_e2e::{
     harness::wait_for,
     sidecar::{
-        SidecarProcess,
+        POLICY_NAME, SidecarProcess,
         requests::{acquire, call, send_request},
     },
 };
 use pawl_fixtures::cli::{
     CliFixture, EXIT_LOST, EXIT_USAGE, MEMORY_BACKEND, TestProcess, now, pawl_binary,
 };
+use serde_json::json;
 
 use super::{
-    private_sidecars::backend_url, shared_keys::start_two_sidecars, shared_servers::environment,
+    private_sidecars::backend_url,
+    shared_keys::start_two_sidecars,
+    shared_servers::{environment, spec},
 };
 
 /// Starts `pawl` with these arguments, which are separated by spaces.
@@ -147,4 +151,69 @@ pub(crate) async fn a_break_waits_until_a_dead_holder_has_expired(backend: &str)
     let mut command = start_break(&fixture, &on_call, &key);
 
     command.assert_exit_with(0, "did not react, and its lease has expired");
+}
+
+/// On a compare-and-swap store, a new process has to watch a stored hold for a whole ttl.
+pub(crate) async fn a_break_frees_the_key_of_a_dead_holder_for_new_processes(backend: &str) {
+    const LOCK_DELAY: Duration = Duration::from_secs(1);
+
+    drop(start_two_sidecars(backend).await);
+    let fixture = CliFixture::new(MEMORY_BACKEND);
+    let variables = environment(backend).await;
+    let mut spec = spec(backend);
+    spec["lease"]["lockDelay"] = "1s".into();
+    let holder = SidecarProcess::start_with_env(&variables, "holder", &spec).await;
+    let key = format!("{backend}/dead-for-all");
+    let (lease, _) = acquire(&holder, &key, r#"{"wait":"20s"}"#).await;
+    let asked_at = now();
+    let state = call(&holder, "GET", &lease, "").await.body;
+    let expires_at = asked_at + Duration::from_millis(state["expiresInMs"].as_u64().unwrap());
+    holder.kill();
+
+    let ttl = spec["lease"]["ttl"].as_str().unwrap();
+    let target = format!(
+        "--backend {} --set metadata.namespace=e2e --set metadata.name={POLICY_NAME} \
+         --set lease.ttl={ttl} --set lease.maxTtl={ttl} --set lease.lockDelay=1s {key}",
+        backend_url(backend)
+    );
+    // On a busy machine, a server that expires holds itself may have done so already.
+    start_pawl(
+        &fixture,
+        &variables,
+        &format!("break -y --reason r {target}"),
+    )
+    .wait_for_exit();
+
+    let run = format!("run -w 2 {target} true");
+    start_pawl(&fixture, &variables, &run).assert_exit(0);
+    assert!(now() >= expires_at + LOCK_DELAY, "the lock delay was cut");
+}
+
+pub(crate) async fn breaks_of_many_keys_at_once_all_succeed(backend: &str) {
+    drop(start_two_sidecars(backend).await);
+    let mut spec = spec(backend);
+    spec["lease"] = json!({ "ttl": "10s", "maxTtl": "10s" });
+    let variables = environment(backend).await;
+    let holder = SidecarProcess::start_with_env(&variables, "holder", &spec).await;
+    let on_call = SidecarProcess::start_with_env(&variables, "on-call", &spec).await;
+
+    let mut requests = Vec::new();
+    for number in 0..500 {
+        let key = format!("{backend}/many/{number}");
+        let (_, token) = acquire(&holder, &key, r#"{"wait":"20s"}"#).await;
+        let body = json!({ "fencingToken": token, "reason": "r" }).to_string();
+        requests.push((format!("/v1/breaks/{POLICY_NAME}/{key}"), body));
+    }
+
+    let breaks = requests
+        .iter()
+        .map(|(path, body)| call(&on_call, "POST", path, body));
+    let mut failures = join_all(breaks).await;
+    failures.retain(|response| response.status != 202);
+    assert!(
+        failures.is_empty(),
+        "{}: {}",
+        failures.len(),
+        failures[0].body
+    );
 }

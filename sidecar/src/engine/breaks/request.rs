@@ -1,7 +1,7 @@
 //! Asks another sidecar to break one of its leases, through the backend (see
 //! [`pawl_lock::breaks`]). [`super::respond`] has the other side.
 
-use std::{cmp::Reverse, rc::Rc, time::Duration};
+use std::{cmp::Reverse, rc::Rc, sync::Arc, time::Duration};
 
 use futures::{StreamExt as _, stream};
 use pawl_lock::{
@@ -41,7 +41,10 @@ struct BreakRequest<'a> {
 impl Engine {
     /// Makes the sidecar that holds `key` break the lease with `token`, as [`Self::break_lease`]
     /// does, and waits for its response. That takes up to the hold's ttl, or two if the backend
-    /// has another token. If the future is dropped, the lease may still be broken.
+    /// has another token, and longer if other callers have their turns first. If the future is
+    /// dropped, the lease may still be broken.
+    ///
+    /// If that sidecar is dead, this waits until the backend has removed its hold.
     ///
     /// # Errors
     /// Returns [`EngineError::NoLease`] or [`EngineError::OtherLease`] if there is no such lease
@@ -79,6 +82,7 @@ impl Engine {
             .collect();
 
         if remote_holds.is_empty() {
+            self.remove_lost_holds(&backend, key, &holds).await?;
             return Err(EngineError::NoLease { key: key.clone() });
         }
         match remote_holds.iter().find(|hold| has_granted(hold, token)) {
@@ -168,55 +172,76 @@ impl Engine {
         hold: &BreakableHold,
     ) -> Result<BreakableHold, EngineError> {
         let clock = self.clock();
-        let started_at = clock.now();
         // A response that is already stored describes an earlier time.
-        let stale_revision = hold.note.as_ref().map_or(0, |note| note.revision);
+        let revision_of = |hold: &BreakableHold| hold.note.as_ref().map_or(0, |it| it.revision);
+        let stale_revision = revision_of(hold);
 
         let mut current = Ok(hold.clone());
+        // Callers take turns at the hold's note, so each new one restarts the timeout.
+        let (mut revision, mut progress_at) = (stale_revision, clock.now());
         // The backend does not report the ttl, but a renewal makes the hold last that long.
         let mut ttl = hold.expires_in;
+        let mut expires_at = clock.now();
         let mut interval = MIN_POLL_INTERVAL;
         loop {
             let backend = self.state().serving_backend(request.policy)?;
-            let mut expires_at = None;
             if let Ok(hold) = &current {
                 ttl = ttl.max(hold.expires_in);
-                expires_at = Some(clock.now().saturating_add(hold.expires_in));
+                expires_at = clock.now().saturating_add(hold.expires_in);
+                if revision_of(hold) > revision {
+                    (revision, progress_at) = (revision_of(hold), clock.now());
+                }
             }
 
             let stored = match &current {
                 Ok(hold) => self.store_request(&backend, request, hold).await,
                 Err(error) => Err(EngineError::clone(error)),
             };
-            if clock.now().saturating_since(started_at) > ttl + RESPONSE_MARGIN {
-                return Err(match stored {
-                    Ok(()) => EngineError::BreakUnanswered {
-                        key: request.key.clone(),
-                    },
-                    Err(error) => error,
-                });
+            if clock.now().saturating_since(progress_at) > ttl + RESPONSE_MARGIN {
+                return Err(timeout_error(request.key, stored.err()));
             }
 
             clock.sleep(interval).await;
             interval = MAX_POLL_INTERVAL.min(interval * 2);
 
-            let holds = self
-                .query(&backend.client, CallClass::Admitted)
-                .read_breaks(request.key);
-            current = match holds.await {
-                Ok(holds) => {
-                    if let Some(found) = find_response(request, hold, stale_revision, &holds) {
-                        return Ok(found.clone());
-                    }
-                    let found = holds.into_iter().find(|other| other.id == hold.id);
-                    Ok(found.ok_or_else(|| EngineError::EndedBeforeBreak {
-                        key: request.key.clone(),
-                        has_expired: expires_at.is_some_and(|at| at <= clock.now()),
-                    })?)
+            let query = self.query(&backend.client, CallClass::Admitted);
+            let holds = match query.read_breaks(request.key).await {
+                Ok(holds) => holds,
+                Err(error) => {
+                    current = Err(error);
+                    continue;
                 }
-                Err(error) => Err(error),
             };
+            if let Some(found) = find_response(request, hold, stale_revision, &holds) {
+                return Ok(found.clone());
+            }
+
+            let Some(found) = holds.iter().find(|other| other.id == hold.id) else {
+                let has_expired = current.is_ok() && expires_at <= clock.now();
+                self.remove_lost_holds(&backend, request.key, &holds)
+                    .await?;
+                let key = request.key.clone();
+                return Err(EngineError::EndedBeforeBreak { key, has_expired });
+            };
+            current = Ok(found.clone());
         }
+    }
+
+    /// Waits for the lock delay of those `holds` that are lost, and has the backend remove them.
+    async fn remove_lost_holds(
+        &self,
+        backend: &PolicyBackend,
+        key: &Key,
+        holds: &[BreakableHold],
+    ) -> Result<(), EngineError> {
+        let lost = holds.iter().filter(|hold| hold.is_lost);
+        if let Some(lock_delay) = lost.map(|hold| hold.expires_in).max() {
+            self.clock().sleep(lock_delay).await;
+            self.query(&backend.client, CallClass::Admitted)
+                .read_breaks(key)
+                .await?;
+        }
+        Ok(())
     }
 
     /// Writes the request, unless the hold has one that awaits its response. That may be another
@@ -243,6 +268,20 @@ impl Engine {
         self.query(&backend.client, CallClass::Admitted)
             .write_break(&write)
             .await
+    }
+}
+
+/// Returns the error for a request without a response. `last_error` is that of the last call.
+fn timeout_error(key: &Key, last_error: Option<EngineError>) -> EngineError {
+    match last_error {
+        Some(EngineError::Backend { error, retry_after }) => {
+            let error = Arc::unwrap_or_clone(error).with_note("the lease may still be broken");
+            EngineError::Backend {
+                error: error.into(),
+                retry_after,
+            }
+        }
+        _ => EngineError::BreakUnanswered { key: key.clone() },
     }
 }
 

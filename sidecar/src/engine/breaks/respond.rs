@@ -1,7 +1,8 @@
 //! Responds to the requests of other sidecars to break a lease (see [`pawl_lock::breaks`]).
 
-use std::{collections::VecDeque, rc::Rc, time::Duration};
+use std::{rc::Rc, time::Duration};
 
+use futures::{StreamExt as _, stream};
 use pawl_lock::{
     FencingToken, HoldId, Key,
     breaks::{BreakMessage, BreakNote, BreakWrite, MAX_REPORTED_LEASES, ReportedLease},
@@ -16,20 +17,24 @@ use crate::engine::{
 /// How long a hold stays at the backend after its response is written, so that this can be read.
 /// The release of a broken lease may be due at once, and the response would end with the hold.
 const RESPONSE_LIFETIME: Duration = MAX_POLL_INTERVAL.saturating_mul(5);
-/// How many responses are remembered.
+/// How many responses are remembered for each hold.
 const MAX_RECENT_RESPONSES: usize = 64;
+/// For how many keys the hints are followed at a time.
+const MAX_CONCURRENT_KEYS: usize = 32;
 
-/// Follows the backend's hints, one at a time. Never returns.
+/// Follows the backend's hints, one at a time for each key. Never returns.
 pub(crate) async fn respond_to_breaks(engine: &Engine, backend: &Rc<PolicyBackend>) {
-    let mut recent = VecDeque::new();
-    loop {
-        let key = backend.break_hints.next().await;
+    let hints = &backend.break_hints;
+    let keys = stream::repeat(()).then(|()| hints.begin_turn());
 
+    keys.for_each_concurrent(MAX_CONCURRENT_KEYS, async |key| {
         // The hold's next renewal repeats the hint.
-        if let Err(error) = respond(engine, backend, &key, &mut recent).await {
+        if let Err(error) = respond(engine, backend, &key).await {
             tracing::debug!(%error, "failed to respond to a request to break a lease");
         }
-    }
+        hints.finish_turn(key);
+    })
+    .await;
 }
 
 /// Reads the request that a hint has announced, executes it, and stores the response. A hint alone
@@ -38,7 +43,6 @@ async fn respond(
     engine: &Engine,
     backend: &Rc<PolicyBackend>,
     key: &Key,
-    recent: &mut VecDeque<BreakWrite>,
 ) -> Result<(), EngineError> {
     if own_hold(engine, backend, key).is_none() {
         return Ok(());
@@ -60,10 +64,9 @@ async fn respond(
         return Ok(());
     };
 
-    let mut earlier = recent
-        .iter()
-        .filter(|it| it.hold == hold)
-        .map(|it| &it.note);
+    let mut recent = engine.state().slots.take_break_responses(slot);
+    recent.retain(|response| response.hold == hold);
+    let mut earlier = recent.iter().map(|response| &response.note);
     let repeated = earlier.clone().find(|note| responds_to(note, &request));
     let message = if let Some(repeated) = repeated {
         repeated.message.clone()
@@ -81,8 +84,9 @@ async fn respond(
     };
     if !recent.contains(&response) {
         recent.truncate(MAX_RECENT_RESPONSES - 1);
-        recent.push_front(response.clone());
+        recent.insert(0, response.clone());
     }
+    engine.state().slots.keep_break_responses(slot, recent);
 
     let written = engine
         .query(&backend.client, CallClass::Completion)

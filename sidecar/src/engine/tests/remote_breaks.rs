@@ -29,9 +29,13 @@ type BreakResult = Result<BrokenLease, EngineError>;
 
 /// Runs a test with the holder's sidecar and that of the person on call.
 fn with_two_sidecars(test: impl AsyncFnOnce(&Harness, &Harness)) {
-    with_harness(SPEC, async |holder| {
+    with_two_sidecars_of(SPEC, test);
+}
+
+fn with_two_sidecars_of(spec: &str, test: impl AsyncFnOnce(&Harness, &Harness)) {
+    with_harness(spec, async |holder| {
         let on_call = holder.another_sidecar();
-        on_call.apply_policies(vec![settings("p", SPEC)]);
+        on_call.apply_policies(vec![settings("p", spec)]);
         let driver = on_call.start_engine();
         run_tasks().await;
 
@@ -411,5 +415,49 @@ fn an_overloaded_sidecar_refuses_a_remote_break_and_a_list_of_all_keys() {
         let listed = poll_once(&mut Box::pin(listed));
         let is_refused = matches!(listed, Some(Err(EngineError::Overloaded { .. })));
         assert!(is_refused, "{listed:?}");
+    });
+}
+
+#[test]
+fn breaks_of_many_keys_at_once_all_succeed() {
+    let spec = "{backend: {memory: {}}, lease: {ttl: 10s}}";
+    with_two_sidecars_of(spec, async |holder, on_call| {
+        let names: Vec<_> = (0..300).map(|number| format!("k{number}")).collect();
+        let leases: Vec<_> = names.iter().map(|name| holder.grant(name)).collect();
+        holder.set_latency(BackendOperation::Break, Duration::from_millis(50));
+
+        let mut tasks = Vec::new();
+        for (name, lease) in names.iter().zip(&leases) {
+            tasks.push(start_break(on_call, name, token(lease)).await);
+        }
+
+        for task in tasks {
+            finish(on_call, task).await.unwrap();
+        }
+        assert!(leases.iter().all(|lease| is_broken(holder, lease)));
+    });
+}
+
+#[test]
+fn callers_that_take_turns_at_one_hold_do_not_time_out() {
+    with_two_sidecars(async |holder, on_call| {
+        let mut readers = Vec::new();
+        for _ in 0..9 {
+            readers.push(acquire_shared(holder).await);
+        }
+        // Each turn takes two seconds, so all of them take longer than the ttl.
+        holder.set_latency(BackendOperation::Break, Duration::from_secs(1));
+
+        let mut tasks = Vec::new();
+        for reader in &readers[..8] {
+            tasks.push(start_break(on_call, "a", token(reader)).await);
+        }
+        holder.advance_secs(60).await;
+
+        for task in tasks {
+            finish(on_call, task).await.unwrap();
+        }
+        assert!(readers[..8].iter().all(|lease| is_broken(holder, lease)));
+        assert!(!is_broken(holder, &readers[8]));
     });
 }
