@@ -3,18 +3,22 @@
 
 use std::rc::Rc;
 
-use super::{ApiState, error::ApiError};
+use super::{ApiState, error::ApiError, route::ApiVerb};
 use crate::engine::{EngineError, LeaseId, Policy};
 
 impl ApiState {
     /// Looks up a policy by name, and checks the bearer token if the policy requires it.
     pub(super) fn authorize_policy(
         &self,
+        verb: ApiVerb,
         name: &str,
         authorization: Option<&[u8]>,
     ) -> Result<Rc<Policy>, ApiError> {
         let policy = match &self.dev_policies {
             Some(policies) => policies.find(&self.engine, name)?,
+            None if matches!(verb, ApiVerb::Inspect | ApiVerb::Overview | ApiVerb::Break) => {
+                self.engine.find_policy_of_leases(name)?
+            }
             None => self.engine.find_policy(name)?,
         };
         if policy.requires_token() {

@@ -78,7 +78,13 @@ fn call_handler(
     }
 
     // These are lazy, so that each verb validates only the parts that it uses.
-    let policy = || api.authorize_policy(route.policy_or_lease_id, request.headers.authorization);
+    let policy = || {
+        api.authorize_policy(
+            verb,
+            route.policy_or_lease_id,
+            request.headers.authorization,
+        )
+    };
     let lease = || api.authorize_lease(route.policy_or_lease_id, request.headers.authorization);
     let key = || route::decode_key(route.tail);
     let idempotency_key = || IdempotencyKey::from_request(request);

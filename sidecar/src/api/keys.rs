@@ -45,7 +45,7 @@ pub(super) fn list(
     let cursor = cursor.transpose()?;
 
     let engine = api.engine.clone();
-    let large_response = api.limits.large_response();
+    let large_response = api.limits.key_page();
     Ok(NextStep::Cancellable(Box::pin(async move {
         let large_response_permit = Some(large_response.await?);
         let page = engine.list_keys(&policy, &prefix, cursor).await;

@@ -29,8 +29,8 @@ const WANTED_FILE_LIMIT: usize = MAX_LOCK_REQUESTS + 2 * MAX_RESERVE + MAX_OTHER
 /// The highest file limit that every macOS accepts, whatever the hard limit says.
 const FALLBACK_FILE_LIMIT: usize = 10_240;
 
-/// How many large responses are built or written at a time. A list takes up to about 2 MB for each
-/// policy.
+/// How many large responses of each of the two kinds are built or written at a time. A list takes
+/// up to about 2 MB for each policy.
 const MAX_LARGE_RESPONSES: usize = 4;
 /// How long a list waits for its turn.
 const LARGE_RESPONSE_WAIT: Duration = Duration::from_secs(2);
@@ -42,6 +42,8 @@ pub(super) struct ApiLimits {
     reserve: usize,
     open_requests: Rc<Cell<usize>>,
     large_responses: Arc<Semaphore>,
+    /// A page of all keys waits for the backend, which must not hold up the local lists.
+    key_pages: Arc<Semaphore>,
 }
 
 /// Counts a request as open until it is dropped.
@@ -82,6 +84,7 @@ impl ApiLimits {
             reserve: MAX_RESERVE.min(max_connections / 16),
             open_requests: Rc::default(),
             large_responses: Arc::new(Semaphore::new(MAX_LARGE_RESPONSES)),
+            key_pages: Arc::new(Semaphore::new(MAX_LARGE_RESPONSES)),
         }
     }
 
@@ -120,13 +123,21 @@ impl ApiLimits {
     pub(super) fn large_response(
         &self,
     ) -> impl Future<Output = Result<OwnedSemaphorePermit, ApiError>> + use<> {
-        let permit = Arc::clone(&self.large_responses).acquire_owned();
-        async {
-            match timeout(LARGE_RESPONSE_WAIT, permit).await {
-                Ok(Ok(permit)) => Ok(permit),
-                _ => Err(ApiError::LimitReached("lists", MAX_LARGE_RESPONSES)),
-            }
-        }
+        wait_for_turn(Arc::clone(&self.large_responses))
+    }
+
+    /// Like [`Self::large_response`], for a page of the keys of all sidecars.
+    pub(super) fn key_page(
+        &self,
+    ) -> impl Future<Output = Result<OwnedSemaphorePermit, ApiError>> + use<> {
+        wait_for_turn(Arc::clone(&self.key_pages))
+    }
+}
+
+async fn wait_for_turn(turns: Arc<Semaphore>) -> Result<OwnedSemaphorePermit, ApiError> {
+    match timeout(LARGE_RESPONSE_WAIT, turns.acquire_owned()).await {
+        Ok(Ok(permit)) => Ok(permit),
+        _ => Err(ApiError::LimitReached("lists", MAX_LARGE_RESPONSES)),
     }
 }
 

@@ -1,6 +1,15 @@
 //! The log of losses, the list of all policies, and breaking a lease.
 
-use pawl_fixtures::sidecar::{DEFAULT_POLICY, TestSidecar, raw::RawConnection};
+use std::time::Duration;
+
+use pawl_fixtures::{
+    sidecar::{
+        DEFAULT_POLICY, TestSidecar, policy_dir_argument,
+        raw::{RawConnection, format_request},
+    },
+    wait::wait_until,
+};
+use pawl_kit::clock::Clock;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 
@@ -88,6 +97,59 @@ fn a_break_needs_the_token_of_the_lease_and_a_reason() {
 
     let refusal = sidecar.call("POST", "/v1/locks/p/k", "").json();
     assert_eq!(refusal["reason"], "reserved");
+}
+
+#[test]
+fn the_leases_of_a_deleted_policy_can_be_listed_and_broken() {
+    let mut directory = None;
+    let sidecar = TestSidecar::start_with(&[("p", DEFAULT_POLICY)], |command| {
+        directory = Some(policy_dir_argument(command));
+    });
+    let grant = sidecar.acquire("p/k", r#"{"owner":"ann"}"#);
+    let get = |path: &str| sidecar.call("GET", path, "");
+
+    std::fs::remove_file(directory.unwrap().join("p.yaml")).unwrap();
+    wait_until("the removal", || get("/v1/locks/p/free").status == 404);
+
+    assert_eq!(sidecar.call("POST", "/v1/locks/p/other", "").status, 404);
+    assert_eq!(
+        get("/v1/locks").json()["policies"][0]["leases"][0]["key"],
+        "k"
+    );
+    for policy in ["p", "-"] {
+        assert_eq!(get(&format!("/v1/locks/{policy}")).json()["leaseCount"], 1);
+        assert_eq!(get(&format!("/v1/locks/{policy}/k")).json()["owner"], "ann");
+    }
+
+    let body = json!({"fencingToken": grant["fencingToken"], "reason": "r"}).to_string();
+    assert_eq!(sidecar.call("POST", "/v1/breaks/p/k", &body).status, 202);
+    let lease = format!("/v1/leases/{}", grant["leaseId"].as_str().unwrap());
+    assert_eq!(
+        sidecar.call("DELETE", &lease, "").json()["reason"],
+        "broken"
+    );
+    wait_until("the end of the policy", || get("/v1/locks/p").status == 404);
+}
+
+#[test]
+fn lists_that_wait_for_a_server_do_not_hold_up_the_local_list() {
+    let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    let sidecar = TestSidecar::start_without_files(|command| {
+        command.arg(format!(
+            "--backend=redis://{}",
+            silent.local_addr().unwrap()
+        ));
+    });
+    let mut callers: Vec<_> = (0..32).map(|_| sidecar.connect()).collect();
+    for caller in &mut callers {
+        caller.send(format_request("GET", "/v1/keys/-", "", ""));
+    }
+
+    // Those lists are refused or fail only after a second or more.
+    let started_at = Clock::system().now();
+    assert_eq!(sidecar.call("GET", "/v1/locks", "").status, 200);
+    let waited = Clock::system().now().saturating_since(started_at);
+    assert!(waited < Duration::from_secs(1), "{waited:?}");
 }
 
 #[test]

@@ -41,14 +41,16 @@ impl Engine {
         policy: &Policy,
         key: &Key,
     ) -> Result<KeyInfo, EngineError> {
-        let backend = policy.serving_backend()?;
-        backend.settings().check_key_or_base_allowed(key)?;
-
+        // A policy that is removed or moving still has its leases.
         let now = self.clock().now();
-        if let Some(info) = self.state().local_key_info(now, &backend, key) {
-            return Ok(info);
+        if let Some(backend) = policy.backend() {
+            backend.settings().check_key_or_base_allowed(key)?;
+            if let Some(info) = self.state().local_key_info(now, &backend, key) {
+                return Ok(info);
+            }
         }
 
+        let backend = policy.serving_backend()?;
         let view = self.state().slot_view(now, &backend, key);
         let inspection = self.query(&backend.client, class).inspect(key).await?;
         Ok(remote_key_info(&backend, view.as_ref(), inspection))

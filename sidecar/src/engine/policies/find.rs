@@ -7,11 +7,26 @@ use pawl_lock::PolicyName;
 use crate::engine::{Engine, EngineError, Policy};
 
 impl Engine {
-    /// Returns the policies that requests can name, sorted by name.
+    /// Returns the policies, sorted by name. That includes those that are removed or moving, until
+    /// their last lease has ended.
     pub fn policies(&self) -> Vec<Rc<Policy>> {
-        let state = self.state();
-        let visible = state.policies.values().filter(|policy| policy.is_visible());
-        visible.cloned().collect()
+        self.state().policies.values().cloned().collect()
+    }
+
+    /// Like [`Self::find_policy`], for a request about existing leases. It also finds a policy that
+    /// is removed or moving, until its last lease has ended.
+    ///
+    /// # Errors
+    /// Returns the errors of [`Self::find_policy`].
+    pub fn find_policy_of_leases(&self, name: &str) -> Result<Rc<Policy>, EngineError> {
+        self.find_policy(name).or_else(|error| {
+            let policies = &self.state().policies;
+            let found = match name {
+                "-" => policies.values().next().filter(|_| policies.len() == 1),
+                name => policies.get(name),
+            };
+            found.cloned().ok_or(error)
+        })
     }
 
     /// Finds a policy by name. The name `-` selects the only policy. A policy whose backend could
