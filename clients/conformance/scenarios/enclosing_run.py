@@ -103,3 +103,14 @@ def a_cancellation_ends_the_request_that_confirms_the_run(scene: Scene) -> None:
     call.error("Cancelled", timeout=5)
     wait_until(request.is_closed, "the client closes the connection")
     sidecar.expect_nothing()
+
+
+@scenario()
+def a_recovery_pause_does_not_fail_the_request_that_confirms_the_run(scene: Scene) -> None:
+    sidecar = scene.scripted()
+    lease = start_command(scene, sidecar.url, entry("k", 7)).start("lock", "k")
+
+    state = {"policy": POLICY, "held": False, "holders": [], "reason": "recovering"}
+    sidecar.expect("GET").respond(200, state)
+    sidecar.grant()
+    lease.result()

@@ -4,7 +4,7 @@ import json
 import time
 
 from ..checks import QUIET, Stopwatch, require, require_between, require_equal, wait_until
-from ..scene import scenario
+from ..scene import Scene, scenario
 from ..scripted import expiry, grant, problem
 from .acquire import parse_duration
 
@@ -27,7 +27,7 @@ def the_status_selects_the_error(scene, case):
     for status, code, kind in ERRORS:
         call = probe.start("lock", "k")
         request = sidecar.expect("POST")
-        refusal = problem(status, code, reason="a_new_reason", aNewField=[{}])
+        refusal = problem(status, code, reason="a_new_reason", retryAfterMs=1500, aNewField=[{}])
         if case == "response":
             request.respond(status, refusal)
         else:
@@ -38,9 +38,27 @@ def the_status_selects_the_error(scene, case):
         error = call.error(kind)
         require_equal(error["code"], code, "the code")
         require(refusal["detail"] in error["message"], f"the message lacks the detail: {error}")
-        if kind == "Held":
-            require_equal(error["reason"], "a_new_reason", "the reason")
-            require_equal(error.get("holder"), None, "an unknown holder")
+        require_equal(error.get("reason"), "a_new_reason", f"the reason of a {status}")
+        require_equal(error.get("retryAfterMs"), 1500, f"the delay of a {status}")
+        require_equal(error.get("holder"), None, "an unknown holder")
+
+
+@scenario(cases=["lock", "tryLock", "once", "holder", "failing"])
+def every_call_keeps_the_reason_and_the_delay(scene: Scene, case: str) -> None:
+    sidecar = scene.scripted()
+    probe = scene.probe(sidecar, retryForMs=0)
+
+    for fields in ({"reason": "overloaded", "retryAfterMs": 250}, {}):
+        call = probe.start("tryLock" if case == "failing" else case, "k")
+        request = sidecar.expect("GET" if case == "holder" else "POST")
+        if case == "failing":
+            request.send("failing", problem(429, "limit_reached", **fields))
+        else:
+            request.refuse(429, "limit_reached", **fields)
+
+        error = call.error("Unavailable")
+        for name in ("reason", "retryAfterMs"):
+            require_equal(error.get(name) or None, fields.get(name), f"the error's {name}")
 
 
 @scenario()

@@ -1,7 +1,10 @@
 """`holder`, with which a follower finds its leader."""
 
-from ..checks import require_equal, wait_until
-from ..scene import scenario
+from ..checks import require, require_between, require_equal, wait_until
+from ..scene import Scene, scenario
+from ..servers import POLICY
+
+FREE_KEY = {"policy": POLICY, "key": "k", "held": False, "holders": []}
 
 
 @scenario(double=True)
@@ -66,3 +69,54 @@ def a_failure_is_not_a_free_key_and_is_not_retried(scene):
     sidecar.expect("GET").respond(200, "another server's page")
     require_equal(call.error("Unavailable")["code"], "no_sidecar", "the code")
     sidecar.expect_nothing()
+
+
+@scenario()
+def a_recovery_pause_is_not_a_free_key(scene: Scene) -> None:
+    sidecar = scene.scripted()
+    probe = scene.probe(sidecar)
+
+    # The previous release of the sidecar does not say how long the pause lasts.
+    for fields in ({"retryAfterMs": 42_000}, {}):
+        call = probe.start("holder", "k")
+        sidecar.expect("GET").respond(200, {**FREE_KEY, "reason": "recovering", **fields})
+
+        error = call.error("Unavailable")
+        require_equal(error["code"], "backend_recovering", "the code")
+        require_equal(error.get("reason"), "recovering", "the reason")
+        require_equal(error.get("retryAfterMs") or None, fields.get("retryAfterMs"), "the delay")
+        require_equal("42" in error["message"], bool(fields), f"whether {error} has the time")
+    sidecar.expect_nothing()
+
+
+@scenario()
+def only_a_pause_without_a_holder_is_an_error(scene: Scene) -> None:
+    sidecar = scene.scripted()
+    probe = scene.probe(sidecar)
+
+    call = probe.start("holder", "k")
+    sidecar.expect("GET").respond(200, {**FREE_KEY, "reason": "reserved", "retryAfterMs": 500})
+    require_equal(call.result(), {}, "the holder of a reserved key")
+
+    call = probe.start("holder", "k")
+    holder = {"owner": "leader", "mode": "exclusive", "fencingToken": 7}
+    state = {**FREE_KEY, **holder, "held": True, "holders": [holder], "reason": "recovering"}
+    sidecar.expect("GET").respond(200, state)
+    require_equal(call.result(), {"owner": "leader", "token": 7}, "the holder")
+
+
+@scenario(seconds=8)
+def a_key_is_free_only_after_the_pause_of_a_new_redis(scene: Scene) -> None:
+    probe = scene.bare_probe()
+    backend = {"redis": {"url": scene.redis().backend["redis"]["url"]}}
+    sidecar = scene.sidecar(backend=backend, lease={"ttl": "8s", "maxTtl": "8s"})
+    probe.call("client", options={"url": sidecar.url})
+
+    error = probe.start("holder", "k").error("Unavailable")
+    require_equal(error.get("reason"), "recovering", "the reason")
+    if left := sidecar.request("GET", f"/v1/locks/{POLICY}/k")[1].get("retryAfterMs"):
+        require_between(error.get("retryAfterMs") or 0, left - 1000, 20_000, "the delay in ms")
+
+    lease = probe.start("lock", "other")
+    require(lease.result(timeout=20), "the pause has not ended")
+    require_equal(probe.start("holder", "k").result(), {}, "the holder after the pause")

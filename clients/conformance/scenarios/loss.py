@@ -3,7 +3,7 @@
 import time
 
 from ..checks import QUIET, Stopwatch, require, require_between, require_equal, wait_until
-from ..scene import scenario
+from ..scene import Scene, scenario
 from ..scripted import expiry
 from .release import scripted_lease
 
@@ -89,9 +89,34 @@ def every_end_of_the_stream_is_a_loss(scene, case):
 
     reason = {"lost": "new_reason", "released": "released"}.get(case, "disconnected")
     wait_until(lambda: "error" in lease.then("check").reply(), "check fails")
-    require_equal(lease.then("check").error("Lost")["reason"], reason, "the reason")
+    error = lease.then("check").error("Lost")
+    require_equal(error["reason"], reason, "the reason")
+    require(reason in error["message"], f"the message lacks the reason: {error}")
     require_equal(lease.then("remaining").result()["ms"], 0, "the remaining ms")
     sidecar.expect_nothing()
+
+
+@scenario(seconds=3, cases=["lock", "once", "valid_lock", "valid_once"])
+def the_error_of_a_release_names_the_sidecars_reason(scene: Scene, case: str) -> None:
+    """Only the sidecar knows why no renewal came, and it says so in its response to the release."""
+    op, is_valid = case.removeprefix("valid_"), case.startswith("valid_")
+    sidecar = scene.scripted()
+    holder = scene.probe(sidecar).start(op, "k", marginMs=2000)
+    sidecar.grant(ttl=60 if is_valid else 4)
+
+    if op == "lock":
+        holder.result()
+    else:
+        holder.event("started")
+    if not is_valid:
+        holder.event("lost")
+    end = holder.then("release" if op == "lock" else "finish")
+    sidecar.expect("DELETE").refuse(410, "lease_lost", reason="new_reason", detail="a full disk")
+
+    error = (end if op == "lock" else holder).error("Lost")
+    require_equal(error["reason"], "new_reason" if is_valid else "deadline", "the reason")
+    for text in ("new_reason", "a full disk"):
+        require_equal(error["message"].count(text), 1, f"the count of `{text}` in {error}")
 
 
 @scenario(seconds=2, cases=["lost", "disconnect"])

@@ -3,7 +3,9 @@
 import time
 
 from ..checks import QUIET, Stopwatch, require, require_between, require_equal
-from ..scene import scenario
+from ..scene import Scene, scenario
+
+MAX_OCCURRENCES = 256
 
 
 def run_successfully(probe, **options):
@@ -37,6 +39,51 @@ def each_occurrence_runs_once(scene):
         run_successfully(probe, occurrence=occurrence)
     for occurrence in ("2027-01-30", "2027-01-31"):
         require_done(probe, occurrence=occurrence)
+
+
+@scenario(double=True, seconds=10)
+def a_key_remembers_its_last_256_occurrences(scene: Scene) -> None:
+    probe = scene.probe()
+    for number in range(MAX_OCCURRENCES + 1):
+        run_successfully(probe, occurrence=str(number), keepMs=3_600_000)
+
+    for number in (1, MAX_OCCURRENCES):
+        require_done(probe, occurrence=str(number))
+    run_successfully(probe, occurrence="0")
+
+
+@scenario(double=True, seconds=10)
+def a_burst_without_keep_is_refused_instead_of_forgotten(scene: Scene) -> None:
+    probe = scene.probe()
+    for number in range(MAX_OCCURRENCES):
+        run_successfully(probe, occurrence=str(number))
+
+    run = probe.start("once", "k", occurrence="new")
+    error = run.error("Invalid")
+    require(not run.has("started"), "the work has started")
+    require_equal(error["code"], "too_many_occurrences", "the code")
+    require_between(error.get("retryAfterMs") or 0, 600_000, 901_000, "the delay in ms")
+    require("keep" in error["message"], f"the message lacks a remedy: {error}")
+
+    require_done(probe, occurrence="0")
+    probe.lock("k", waitMs=3000).release()
+    probe.work("once", "other", occurrence="new")
+
+    # The mark is then no longer full of runs without `keep`.
+    run_successfully(probe, occurrence="new", keepMs=3_600_000)
+    run_successfully(probe, occurrence="newer")
+
+
+@scenario(cases=["wait", "skip"])
+def a_refused_burst_is_neither_retried_nor_skipped(scene: Scene, case: str) -> None:
+    sidecar = scene.scripted()
+    run = scene.probe(sidecar).start("once", "k", skipIfHeld=case == "skip")
+
+    sidecar.expect("POST").refuse(422, "too_many_occurrences", retryAfterMs=50)
+    error = run.error("Invalid")
+    require_equal(error["code"], "too_many_occurrences", "the code")
+    require_equal(error.get("retryAfterMs"), 50, "the delay")
+    sidecar.expect_nothing()
 
 
 @scenario(double=True)
