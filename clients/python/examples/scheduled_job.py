@@ -13,6 +13,9 @@ import pawl
 
 # How late APScheduler may start a job.
 GRACE = timedelta(minutes=1)
+# How long a run counts as done, if it stays among the key's last 256. Without `keep`, a job that
+# runs every second would be refused.
+KEEP = timedelta(days=400)
 
 
 def add_once_job(
@@ -21,6 +24,7 @@ def add_once_job(
     key: str,
     trigger: CronTrigger,
     work: Callable[[pawl.Lease, datetime], object],
+    keep: timedelta = KEEP,
 ) -> None:
     """Schedules `work(lease, scheduled_at)`. If it fails in one replica, the next one runs it.
 
@@ -54,7 +58,7 @@ def add_once_job(
         # APScheduler does not tell a job its scheduled time. The current time would not do as the
         # name of the run, because it differs between replicas.
         scheduled_at = last_fire_time(trigger, datetime.now(UTC))
-        locks.once(key, lambda lease: work(lease, scheduled_at), occurrence=scheduled_at)
+        locks.once(key, lambda lease: work(lease, scheduled_at), occurrence=scheduled_at, keep=keep)
 
     scheduler.add_job(run, trigger, id=key, misfire_grace_time=int(GRACE.total_seconds()))
 

@@ -96,12 +96,14 @@ def describe_error(error):
         return {"kind": "Cancelled"}
 
     holder = getattr(error, "holder", None)
+    retry_after = getattr(error, "retry_after", None)
     cause = error if isinstance(error, WorkError) else error.__cause__
     return {
         "kind": "Work" if isinstance(error, WorkError) else type(error).__name__,
         "message": str(error),
         "code": getattr(error, "code", None),
         "reason": getattr(error, "reason", None),
+        "retryAfterMs": retry_after and round(retry_after * 1000),
         "holder": holder and holder.owner,
         "workError": str(cause) if isinstance(cause, WorkError) else None,
     }

@@ -152,11 +152,14 @@ class Share[Driver]:
         if not lost:
             return
 
-        is_reported = isinstance(work_error, Lost) and work_error.keys == lost.keys
-        # An interrupt, an exit or a cancellation must reach its handler unchanged.
-        is_exit = work_error is not None and not isinstance(work_error, Exception)
+        if isinstance(work_error, Lost) and work_error.keys == lost.keys:
+            # The work has reported the loss, but the release may have found its cause since.
+            if work_error.reason == lost.reason:
+                work_error.args = lost.args
+            return
 
-        if not is_reported and not is_exit:
+        # An interrupt, an exit or a cancellation must reach its handler unchanged.
+        if work_error is None or isinstance(work_error, Exception):
             raise lost from work_error
 
     def _close(self) -> bool:

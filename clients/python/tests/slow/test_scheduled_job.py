@@ -11,6 +11,7 @@ from conformance.checks import wait_until
 from scheduled_job import add_once_job, last_fire_time
 
 import pawl
+from pawl.testing import MemorySidecar
 
 
 def test_three_replicas_run_each_scheduled_time_once(sidecar):
@@ -72,3 +73,16 @@ def test_a_trigger_of_another_type_is_refused(double, trigger):
 def test_a_late_job_has_the_name_of_its_scheduled_time():
     late = datetime(2027, 1, 31, 3, 0, 59, tzinfo=UTC)
     assert last_fire_time(CronTrigger(hour=3, timezone="UTC"), late) == late.replace(second=0)
+
+
+def test_a_frequent_job_is_not_refused_as_a_burst(double: MemorySidecar) -> None:
+    locks = pawl.Client(double)
+    for number in range(256):
+        locks.once("k", id, occurrence=str(number))
+
+    runs = []
+    scheduler = BackgroundScheduler(timezone="UTC")
+    trigger = CronTrigger(second="*", timezone="UTC")
+    add_once_job(scheduler, locks, "k", trigger, lambda _, at: runs.append(at))
+    scheduler.get_job("k").func()
+    assert runs
