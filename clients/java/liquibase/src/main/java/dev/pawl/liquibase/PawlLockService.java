@@ -123,6 +123,7 @@ public final class PawlLockService implements LockService {
     log().info("Released the changelog lock");
   }
 
+  /** A lock's date is the earliest at which it can have been granted. */
   @Override
   public DatabaseChangeLogLock[] listLocks() throws LockException {
     try {
@@ -138,15 +139,18 @@ public final class PawlLockService implements LockService {
     }
   }
 
-  /** Releases this process's lock. Another one's cannot be broken, and ends with that process. */
+  /** Releases this process's lock. For another one's, it fails and says how to break it. */
   @Override
   public void forceReleaseLock() throws LockException {
     releaseLock();
 
     DatabaseChangeLogLock[] locks = listLocks();
     if (locks.length > 0) {
+      String policy = PawlConfiguration.POLICY.getCurrentValue();
       throw new LockException(
-          "Pawl does not break locks; stop the process of " + locks[0].getLockedBy() + " instead");
+          "The changelog lock is held by %s; stop that process, or run `pawl break %s--reason TEXT %s`"
+              .formatted(
+                  locks[0].getLockedBy(), policy == null ? "" : "--policy " + policy + " ", key()));
     }
   }
 
