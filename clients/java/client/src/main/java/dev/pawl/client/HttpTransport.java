@@ -54,8 +54,7 @@ final class HttpTransport implements Transport {
 
   @Override
   public Optional<Holder> holder(String policy, String key) {
-    JsonObject state = inspect(policy, key, INSPECT_TIMEOUT, Threads::awaitUninterruptibly);
-    return Wire.text(state, "held").filter("true"::equals).map(held -> Wire.decodeHolder(state));
+    return Wire.findHolder(inspect(policy, key, INSPECT_TIMEOUT, Threads::awaitUninterruptibly));
   }
 
   @Override

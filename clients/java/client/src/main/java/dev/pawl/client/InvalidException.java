@@ -14,11 +14,12 @@ public final class InvalidException extends PawlException {
   private final Duration max;
 
   InvalidException(String code, String message) {
-    this(code, message, null, null);
+    this(code, message, "", null, null, null);
   }
 
-  InvalidException(String code, String message, String field, Duration max) {
-    super(code, message);
+  InvalidException(
+      String code, String message, String reason, Duration retryAfter, String field, Duration max) {
+    super(code, message, reason, retryAfter);
     this.field = field;
     this.max = max;
   }

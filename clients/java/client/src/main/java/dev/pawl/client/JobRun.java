@@ -49,7 +49,8 @@ public final class JobRun extends Lease {
   /**
    * Does the same as {@link #markDone()}, but overrides the option {@code keep}.
    *
-   * @param keep how long from now the run counts as done
+   * @param keep how long from now the run counts as done, if it stays among the key's last 256
+   *     occurrences
    */
   public void markDone(Duration keep) {
     Optional<Duration> override = Optional.of(Durations.bounded("keep", keep));

@@ -182,7 +182,8 @@ public final class LockOptions {
   }
 
   /**
-   * Names the run of {@code once}.
+   * Names the run of {@code once}. A key remembers only its last 256 occurrences, so a tenant or a
+   * message belongs in the key.
    *
    * @param occurrence 1 to 128 bytes that are the same on all replicas, such as a date
    * @return the new options
@@ -192,9 +193,11 @@ public final class LockOptions {
   }
 
   /**
-   * Sets how long a successful run of {@code once} counts as done.
+   * Sets how long a successful run of {@code once} counts as done, if it stays among the key's last
+   * 256 occurrences. By default that is a century, and a run is refused after 256 such runs within
+   * 15 minutes.
    *
-   * @param keep the time from the end of the run, which is required without an occurrence
+   * @param keep up to 400 days from the end of the run, which is required without an occurrence
    * @return the new options
    */
   public LockOptions withKeep(Duration keep) {

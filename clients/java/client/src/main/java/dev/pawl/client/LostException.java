@@ -4,12 +4,8 @@ package dev.pawl.client;
 public final class LostException extends PawlException {
   private static final long serialVersionUID = 1L;
 
-  /** Why the lease has ended. */
-  private final String reason;
-
   LostException(String message, String reason) {
-    super("lease_lost", message);
-    this.reason = reason;
+    super("lease_lost", message, reason, null);
   }
 
   /**
@@ -18,7 +14,8 @@ public final class LostException extends PawlException {
    * @return one of the sidecar's reasons, such as {@code not_owner} or {@code max_hold}, or one
    *     that the client adds: {@code deadline}, {@code disconnected} or {@code released}
    */
+  @Override
   public String reason() {
-    return reason;
+    return super.reason();
   }
 }

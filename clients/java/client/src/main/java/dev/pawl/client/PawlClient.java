@@ -409,6 +409,8 @@ public final class PawlClient implements AutoCloseable {
    *
    * @param key the key to inspect
    * @return the holder, or nothing if the key is not held
+   * @throws UnavailableException if the request fails, or with the reason {@code recovering} if a
+   *     recovery pause may hide the holder
    */
   public Optional<Holder> holder(String key) {
     return holder(key, LockOptions.defaults());
@@ -421,6 +423,8 @@ public final class PawlClient implements AutoCloseable {
    * @param key the key to inspect
    * @param options the policy of the key
    * @return the holder, or nothing if the key is not held
+   * @throws UnavailableException if the request fails, or with the reason {@code recovering} if a
+   *     recovery pause may hide the holder
    */
   public Optional<Holder> holder(String key, LockOptions options) {
     return transport.holder(policyOf(options), requireNonNull(key, "key"));

@@ -9,7 +9,6 @@ import dev.pawl.client.HeldException;
 import dev.pawl.client.Holder;
 import dev.pawl.client.Lease;
 import dev.pawl.client.LockOptions;
-import dev.pawl.client.LostException;
 import dev.pawl.client.PawlClient;
 import dev.pawl.client.PawlException;
 import java.nio.file.Path;
@@ -115,13 +114,11 @@ final class Protocol {
 
     if (error instanceof PawlException known) {
       fields.addProperty("code", known.code());
+      fields.addProperty("reason", known.reason());
+      fields.addProperty("retryAfterMs", known.retryAfter().map(Duration::toMillis).orElse(null));
     }
     if (error instanceof HeldException held) {
-      fields.addProperty("reason", held.reason());
       fields.addProperty("holder", held.holder().map(Holder::owner).orElse(null));
-    }
-    if (error instanceof LostException lost) {
-      fields.addProperty("reason", lost.reason());
     }
     if (requireNonNullElse(error.getCause(), error) instanceof WorkException work) {
       fields.addProperty("workError", work.getMessage());
