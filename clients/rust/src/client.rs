@@ -103,7 +103,8 @@ impl Client {
     ///
     /// # Errors
     /// [`Error::Invalid`] if the key is refused, and [`Error::Unavailable`] if the request fails or
-    /// takes more than 10 s. It is not retried.
+    /// takes more than 10 s. It is not retried. If a recovery pause may hide the holder, the error
+    /// has the reason `recovering`, and the time that is left.
     pub async fn holder(&self, key: &str) -> Result<Option<Holder>, Error> {
         self.holder_in(&self.policy, key).await
     }

@@ -33,9 +33,12 @@ pub enum Error {
         /// - `timed_out`: a try got no response within its [`timeout`](crate::Acquire::timeout).
         /// - `not_marked`: a job succeeded, but its mark is not confirmed, so it may run again.
         code: String,
+        /// The sidecar's reason, such as `recovering` or `overloaded`.
+        reason: Option<String>,
         /// What went wrong.
         detail: String,
-        /// How long the sidecar suggests to wait before another attempt.
+        /// How long the sidecar suggests to wait before another attempt. In a recovery pause, this
+        /// is the time that is left.
         retry_after: Option<Duration>,
     },
     /// An argument or a setting is wrong, so a retry does not help.
@@ -44,8 +47,12 @@ pub enum Error {
     Invalid {
         /// An error code, such as `invalid_key` or `unknown_policy`.
         code: String,
+        /// The sidecar's reason, if it gave one.
+        reason: Option<String>,
         /// What is wrong, and how to correct it.
         detail: String,
+        /// How long the refusal lasts, if it ends by itself, as `too_many_occurrences` does.
+        retry_after: Option<Duration>,
     },
 }
 
@@ -59,6 +66,24 @@ impl Error {
         }
     }
 
+    /// Returns the error's reason, such as `min_hold`, `not_owner` or `recovering`, if it has one.
+    pub fn reason(&self) -> Option<&str> {
+        match self {
+            Self::Held { reason, .. } | Self::Lost(Lost { reason, .. }) => Some(reason),
+            Self::Unavailable { reason, .. } | Self::Invalid { reason, .. } => reason.as_deref(),
+        }
+    }
+
+    /// Returns how long the sidecar suggests to wait before another attempt, if it does.
+    pub const fn retry_after(&self) -> Option<Duration> {
+        match self {
+            Self::Held { retry_after, .. }
+            | Self::Unavailable { retry_after, .. }
+            | Self::Invalid { retry_after, .. } => *retry_after,
+            Self::Lost(_) => None,
+        }
+    }
+
     /// Returns whether this is a refusal which means that somebody else has taken on the work.
     pub(crate) fn allows_skip(&self) -> bool {
         matches!(self, Self::Held { reason, .. } if reason == "held" || reason == "min_hold")
@@ -67,13 +92,16 @@ impl Error {
     pub(crate) fn invalid(code: &str, detail: impl Into<String>) -> Self {
         Self::Invalid {
             code: code.to_owned(),
+            reason: None,
             detail: detail.into(),
+            retry_after: None,
         }
     }
 
     pub(crate) fn unavailable(code: &str, detail: impl Into<String>) -> Self {
         Self::Unavailable {
             code: code.to_owned(),
+            reason: None,
             detail: detail.into(),
             retry_after: None,
         }
@@ -135,6 +163,12 @@ impl Lost {
         let detail = "the lease ran out of time: no renewal arrived, max_hold is expiring, or \
                       this process's wall clock is ahead of the sidecar's";
         Self::new(keys, "deadline", detail)
+    }
+
+    /// Adds what the sidecar reported when the lease was given up.
+    pub(crate) fn add_cause(&mut self, cause: &Self) {
+        let Self { reason, detail, .. } = cause;
+        self.detail = format!("{}; the sidecar reports {reason}: {detail}", self.detail);
     }
 
     pub(crate) fn is_deadline(&self) -> bool {

@@ -218,13 +218,18 @@ impl IntoFuture for Acquire<TryLock> {
 }
 
 impl Acquire<Once> {
-    /// Names this run of the job, for example by its scheduled time. Each name succeeds once.
+    /// Names this run of the job, for example by its scheduled time. Each name succeeds once,
+    /// but a key remembers only its last 256. A tenant or a message therefore belongs in the key.
     pub fn occurrence(mut self, name: impl Into<String>) -> Self {
         self.request.occurrence = Some(name.into());
         self
     }
 
-    /// Sets how long a success counts. It is required without an [`occurrence`](Self::occurrence).
+    /// Sets how long a success counts, if it stays among the key's last 256 occurrences. It is at
+    /// most 400 days, and is required without an [`occurrence`](Self::occurrence).
+    ///
+    /// By default a success counts for a century. After 256 such runs within 15 minutes, a new one
+    /// fails with the code `too_many_occurrences`.
     pub fn keep(mut self, duration: Duration) -> Self {
         self.request.keep = Some(duration);
         self

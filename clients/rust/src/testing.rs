@@ -25,6 +25,7 @@ use crate::request::{AcquireRequest, ONLY_POLICY};
 use crate::transport::{Grant, Transport};
 
 mod limits;
+mod mark;
 mod stream;
 mod table;
 

@@ -105,7 +105,7 @@ impl Transport {
     /// Returns `None` if the key is free.
     pub(crate) async fn holder(&self, policy: &str, key: &str) -> Result<Option<Holder>, Error> {
         match self {
-            Self::Http(http) => Ok(http.inspect(policy, key).await?.holder),
+            Self::Http(http) => http.inspect(policy, key).await?.holder,
             Self::Memory(memory) => memory.holder(policy, key),
         }
     }

@@ -210,3 +210,24 @@ async fn a_cancelled_job_stops_its_inner_lease_which_keeps_the_key() {
     assert_eq!(inner.lost().await.reason, "cancelled");
     assert!(locks.try_lock("k").await.unwrap().is_none());
 }
+
+#[tokio::test(start_paused = true)]
+async fn a_burst_of_occurrences_is_refused_only_until_its_oldest_run_is_15_minutes_old() {
+    let locks = MemorySidecar::new().client();
+    let run = async |number: u32| {
+        let job = locks.once("k").occurrence(number.to_string());
+        job.run(async |_| Ok::<_, Error>(())).await
+    };
+    for number in 0..256 {
+        run(number).await.unwrap();
+    }
+
+    tokio::time::sleep(Duration::from_mins(14)).await;
+    let Err(RunError::Lock(refusal)) = run(256).await else {
+        panic!("the mark is full of recent runs");
+    };
+    assert_eq!(refusal.retry_after(), Some(Duration::from_mins(1)));
+
+    tokio::time::sleep(Duration::from_mins(1)).await;
+    assert_eq!(run(256).await, Ok(OnceOutcome::Ran(())));
+}

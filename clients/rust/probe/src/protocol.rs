@@ -16,18 +16,19 @@ impl Failure {
 
 impl From<Error> for Failure {
     fn from(error: Error) -> Self {
-        let (kind, reason, holder) = match &error {
-            Error::Held { reason, holder, .. } => ("Held", Some(reason), holder.as_ref()),
-            Error::Lost(lost) => ("Lost", Some(&lost.reason), None),
-            Error::Unavailable { .. } => ("Unavailable", None, None),
-            Error::Invalid { .. } => ("Invalid", None, None),
+        let (kind, holder) = match &error {
+            Error::Held { holder, .. } => ("Held", holder.as_ref()),
+            Error::Lost(_) => ("Lost", None),
+            Error::Unavailable { .. } => ("Unavailable", None),
+            Error::Invalid { .. } => ("Invalid", None),
         };
 
         Self(json!({
             "kind": kind,
             "message": error.to_string(),
             "code": error.code(),
-            "reason": reason,
+            "reason": error.reason(),
+            "retryAfterMs": error.retry_after().map(|delay| delay.as_millis()),
             "holder": holder.map(|holder| &holder.owner),
         }))
     }

@@ -27,7 +27,8 @@ const RESERVED: &AsciiSet = &NON_ALPHANUMERIC
 
 /// What the sidecar knows of a key.
 pub(crate) struct KeyState {
-    pub(crate) holder: Option<Holder>,
+    /// In a recovery pause, a key without a known holder has the error of an acquire.
+    pub(crate) holder: Result<Option<Holder>, Error>,
     pub(super) policy: String,
     /// The holders whose token is known.
     pub(super) leases: Vec<KeyLease>,
@@ -191,11 +192,34 @@ pub(super) fn decode_key_state(body: &[u8]) -> Option<KeyState> {
         })
     });
 
+    let holder = match holder {
+        None if state["reason"] == "recovering" => {
+            Err(pause_error(decode_millis(&state["retryAfterMs"])))
+        }
+        holder => Ok(holder),
+    };
+
     Some(KeyState {
         holder,
         policy: state["policy"].as_str()?.to_owned(),
         leases: leases.collect(),
     })
+}
+
+fn pause_error(left: Option<Duration>) -> Error {
+    let end = match left {
+        Some(left) => format!("for another {} s", left.as_millis().div_ceil(1000)),
+        None => "until those have expired".to_owned(),
+    };
+
+    Error::Unavailable {
+        code: "backend_recovering".to_owned(),
+        reason: Some("recovering".to_owned()),
+        detail: format!(
+            "the holder is unknown: the server may have lost locks, and grants are paused {end}"
+        ),
+        retry_after: left,
+    }
 }
 
 fn decode_millis(value: &Value) -> Option<Duration> {
@@ -213,11 +237,12 @@ pub(super) fn decode_error(status: StatusCode, body: &[u8], keys: &[String]) -> 
 
     let code = text("code").unwrap_or_else(|| format!("http_{}", status.as_u16()));
     let detail = text("detail").unwrap_or_else(|| format!("unexpected HTTP status {status}"));
+    let reason = text("reason");
     let retry_after = decode_millis(&problem["retryAfterMs"]);
 
     match status.as_u16() {
         423 => Error::Held {
-            reason: text("reason").unwrap_or_else(|| "held".to_owned()),
+            reason: reason.unwrap_or_else(|| "held".to_owned()),
             holder: problem["holder"]["owner"].as_str().map(|owner| Holder {
                 owner: owner.to_owned(),
                 token: problem["holder"]["fencingToken"].as_u64(),
@@ -225,13 +250,19 @@ pub(super) fn decode_error(status: StatusCode, body: &[u8], keys: &[String]) -> 
             detail,
             retry_after,
         },
-        410 => Lost::new(keys, &text("reason").unwrap_or(code), detail).into(),
+        410 => Lost::new(keys, &reason.unwrap_or(code), detail).into(),
         408 | 429 | 500.. => Error::Unavailable {
             code,
+            reason,
             detail,
             retry_after,
         },
-        _ => Error::Invalid { code, detail },
+        _ => Error::Invalid {
+            code,
+            reason,
+            detail,
+            retry_after,
+        },
     }
 }
 

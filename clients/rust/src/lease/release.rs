@@ -118,7 +118,11 @@ impl Shared {
         state.reader.abort_all();
 
         match response {
-            Err(Error::Lost(lost)) => self.record_loss(&mut state, lost),
+            Err(Error::Lost(lost)) => match &mut state.loss {
+                // Only the sidecar knows why no renewal came.
+                Some(known) if known.is_deadline() && !lost.is_release() => known.add_cause(&lost),
+                _ => self.record_loss(&mut state, lost),
+            },
             Err(error) if kind == ReleaseKind::Mark => return Err(not_marked(error)),
             _ => {}
         }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::task::Waker;
 
 use super::MemorySidecar;
+use super::mark::Mark;
 use crate::clock::Instant;
 use crate::error::{Error, Holder, Lost};
 use crate::request::{AcquireRequest, ONLY_POLICY, permit_key};
@@ -14,8 +15,8 @@ const DEFAULT_POLICY: &str = "default";
 /// Identifies a claim and its stream. A later claim has a larger id.
 pub(super) type ClaimId = u64;
 
-/// The policy, the key and the occurrence of a job.
-type MarkId = (String, Vec<String>, Option<String>);
+/// The policy and the key of a job.
+type MarkId = (String, Vec<String>);
 
 /// The state of a test double. It has no task or timer: a change wakes all streams, and each of
 /// them then advances its own claim.
@@ -24,8 +25,7 @@ pub(super) struct LockTable {
     /// In the order of their arrival, which is also the order of the queues.
     claims: BTreeMap<ClaimId, Claim>,
     streams: HashMap<ClaimId, OpenStream>,
-    /// The jobs that are done, and until when their marks count.
-    marks: HashMap<MarkId, Option<Instant>>,
+    marks: HashMap<MarkId, Mark>,
     is_failing: bool,
     last_id: ClaimId,
     last_token: u64,
@@ -114,8 +114,11 @@ impl LockTable {
         if self.is_failing {
             return Admission::Refused(failure());
         }
-        if request.is_once() && self.marks.contains_key(&mark_id(request)) {
-            return Admission::Refused(Error::invalid("already_done", "the job is already done"));
+        if request.is_once()
+            && let Some(mark) = self.marks.get(&mark_id(request))
+            && let Err(error) = mark.admit(request, now)
+        {
+            return Admission::Refused(error);
         }
 
         // A holder is a better reason than a waiter.
@@ -160,8 +163,8 @@ impl LockTable {
             if self.is_failing {
                 return Err(failure());
             }
-            let until = request.keep.map(|keep| MemorySidecar::CLOCK.now() + keep);
-            self.marks.insert(mark_id(request), until);
+            let mark = self.marks.entry(mark_id(request)).or_default();
+            mark.add(request, MemorySidecar::CLOCK.now());
         }
 
         self.end_claim(id, Lost::released);
@@ -182,7 +185,7 @@ impl LockTable {
     pub(super) fn expire(&mut self, now: Instant) {
         let is_over = |end: Option<Instant>| end.is_some_and(|end| end <= now);
 
-        self.marks.retain(|_, until| !is_over(*until));
+        self.marks.retain(|_, mark| mark.has_valid_run(now));
         for id in self.select(|claim| is_over(claim.ends_at())) {
             self.end_claim(id, |keys| {
                 Lost::new(keys, "max_hold", "the lease reached its max_hold")
@@ -391,8 +394,7 @@ fn resolve(policy: &str) -> &str {
 }
 
 fn mark_id(request: &AcquireRequest) -> MarkId {
-    let occurrence = request.occurrence.clone();
-    (request.policy.clone(), request.keys.clone(), occurrence)
+    (request.policy.clone(), request.keys.clone())
 }
 
 fn failure() -> Error {
