@@ -59,6 +59,15 @@ impl ApiClient {
 
     /// Releases the lease with this id.
     pub(crate) async fn release(&mut self, lease: &str) -> Result<(), Error> {
+        self.delete(lease, 204).await
+    }
+
+    /// Releases the lease with this id, and fails unless it was lost.
+    pub(crate) async fn release_lost(&mut self, lease: &str) -> Result<(), Error> {
+        self.delete(lease, 410).await
+    }
+
+    async fn delete(&mut self, lease: &str, expected_status: u16) -> Result<(), Error> {
         self.request.clear();
         write!(
             self.request,
@@ -67,7 +76,7 @@ impl ApiClient {
 
         self.connection
             .round_trip(&self.request, |response| {
-                Ok(parse_response(response, 204)?.map(drop))
+                Ok(parse_response(response, expected_status)?.map(drop))
             })
             .await
     }

@@ -28,9 +28,12 @@ impl BackendCalls {
     }
 }
 
-/// Returns how many leases a sidecar has lost.
+/// Returns how many leases a sidecar has lost, except for those that were broken on request.
 pub(crate) async fn lost_leases(sidecar: &SidecarProcess) -> Result<f64, Error> {
-    Ok(sum(&scrape(sidecar).await?, "pawl_leases_lost_total", ""))
+    const NAME: &str = "pawl_leases_lost_total";
+
+    let text = scrape(sidecar).await?;
+    Ok(sum(&text, NAME, "") - sum(&text, NAME, r#"reason="broken""#))
 }
 
 async fn scrape(sidecar: &SidecarProcess) -> Result<String, Error> {

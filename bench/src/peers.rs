@@ -64,8 +64,18 @@ impl PeerProcess {
         Self::start(tokio::process::Command::new("java").args(["-cp", &class_path, "Peer"]))
     }
 
-    /// Installs the dependencies of the Python program, and starts it.
+    /// Starts the program for the blocking Python client.
     pub(crate) fn python(bench: &Bench) -> Result<Self, Error> {
+        Self::python_program(bench, "peer.py")
+    }
+
+    /// Starts the program for Python's asyncio client.
+    pub(crate) fn python_asyncio(bench: &Bench) -> Result<Self, Error> {
+        Self::python_program(bench, "async_peer.py")
+    }
+
+    /// Installs the dependencies of the Python programs, and starts one of them.
+    fn python_program(bench: &Bench, program: &str) -> Result<Self, Error> {
         let (dir, source) = (bench.dir.join("python-peer"), source_dir().join("python"));
         run_command(
             Command::new(source_dir().join("../../scripts/need-venv"))
@@ -76,7 +86,7 @@ impl PeerProcess {
 
         Self::start(
             tokio::process::Command::new(dir.join("bin/python"))
-                .arg(source.join("peer.py"))
+                .arg(source.join(program))
                 .env("PYTHONPATH", client_dir("python/src")),
         )
     }

@@ -3,11 +3,9 @@
 use std::{collections::BTreeSet, fmt::Write as _};
 
 use TargetBound::{AtLeast, AtMost, Unbounded};
-use clap::ValueEnum as _;
 
 use crate::{
     bench::{median, to_f64},
-    cases::features::Interface,
     results::{BenchResults, FeatureCost, FleetLoad, FleetRole, Measurement, SidecarUsage},
 };
 
@@ -217,7 +215,7 @@ fn render_features(results: &BenchResults) -> String {
     if costs.is_empty() {
         return String::new();
     }
-    let interfaces = Interface::value_variants();
+    let interfaces = BTreeSet::from_iter(costs.iter().map(|cost| cost.interface));
     let names = Vec::from_iter(interfaces.iter().map(ToString::to_string)).join(" | ");
     let rule = "---|".repeat(interfaces.len());
     let mut text = "\n## The cost of each feature\n".to_owned();
@@ -326,10 +324,12 @@ pub(crate) fn format_number(value: f64) -> String {
 
 #[cfg(test)]
 mod tests {
+    use clap::ValueEnum as _;
+
     use super::*;
     use crate::cases::{
         BenchCase,
-        features::{Feature, HeldKeys, Server},
+        features::{Feature, HeldKeys, Interface, Server},
     };
 
     #[test]
@@ -357,10 +357,10 @@ mod tests {
 
             ## The cost of each feature
 
-            | redis, few keys: 1x is 200 µs | http | pawl | go | java | node | python | rust |
-            |---|---|---|---|---|---|---|---|
-            | lock | 1x |  |  |  |  |  | 2x |
-            | list |  | 7.5x |  |  |  |  |  |
+            | redis, few keys: 1x is 200 µs | http | pawl | rust |
+            |---|---|---|---|
+            | lock | 1x |  | 2x |
+            | list |  | 7.5x |  |
 
             Measured with `make bench CASE=features` on: a machine.
         "]]

@@ -99,7 +99,7 @@ async fn compare(
     let clock = Clock::system();
     let warm_at = clock.now().saturating_add(settings.round_duration);
     while clock.now() < warm_at {
-        caller.time(&scene.call(feature)).await?;
+        scene.time(feature, caller).await?;
     }
 
     let mut columns = [const { Vec::new() }; 3];
@@ -123,7 +123,7 @@ async fn run_round(
     let mut times = Vec::new();
     for _ in 0..settings.feature_calls {
         sleep(THINK_TIME).await;
-        times.push(caller.time(&scene.call(feature)).await?);
+        times.push(scene.time(feature, caller).await?);
     }
     Ok(median(&mut times))
 }

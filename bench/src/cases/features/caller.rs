@@ -31,6 +31,7 @@ impl Caller {
             Interface::Java => (PeerProcess::java(bench)?, "pawl"),
             Interface::Node => (PeerProcess::node(bench)?, "pawl"),
             Interface::Python => (PeerProcess::python(bench)?, "pawl"),
+            Interface::Asyncio => (PeerProcess::python_asyncio(bench)?, "pawl"),
             Interface::Rust => (PeerProcess::rust()?, "pawl"),
         };
         Ok(Self::Peer(Box::new(peer), kind))
@@ -73,6 +74,9 @@ async fn time_peer(peer: &mut PeerProcess, call: &Call) -> Result<(f64, bool), E
         Operation::Lead => format!("time lead {keys}"),
         Operation::Inspect => format!("time inspect {keys}"),
         Operation::List => "time list".to_owned(),
+        Operation::ListAll | Operation::Status | Operation::Break => {
+            return Err(format!("only the `pawl` command has {call:?}").into());
+        }
     };
 
     let [micros, succeeded] = peer.send(&command).await?;
@@ -91,9 +95,12 @@ async fn time_command(url: &str, call: &Call) -> Result<(f64, bool), Error> {
         Operation::Lead => command.args(["run", "--standby"]),
         Operation::Inspect => command.arg("who"),
         Operation::List => command.arg("list"),
+        Operation::ListAll => command.args(["list", "--all"]),
+        Operation::Status => command.arg("status"),
+        Operation::Break => command.args(["break", "--yes", "--reason", "benchmark"]),
     };
     command.args(&call.keys);
-    if !matches!(call.operation, Operation::Inspect | Operation::List) {
+    if command.as_std().get_args().next() == Some("run".as_ref()) {
         // Only its output shows that a run was not skipped.
         command.args(["--", "echo"]);
     }

@@ -40,6 +40,8 @@ pub enum Interface {
     Node,
     /// The blocking Python client.
     Python,
+    /// Python's asyncio client.
+    Asyncio,
     /// The Rust client.
     Rust,
 }
@@ -67,6 +69,12 @@ pub enum Feature {
     Inspect,
     /// The list of the sidecar's leases.
     List,
+    /// The list of the keys that any sidecar holds.
+    ListAll,
+    /// The question whether locks can be granted.
+    Status,
+    /// A break of one of the sidecar's leases.
+    Break,
 }
 
 /// Selects a part of the `features` case. Each option takes a comma-separated list.
@@ -106,6 +114,7 @@ impl FeatureFilter {
         features.retain(|feature| match feature {
             Feature::SeveralKeys => interface != Interface::Pawl,
             Feature::List => matches!(interface, Interface::Http | Interface::Pawl),
+            Feature::ListAll | Feature::Status | Feature::Break => interface == Interface::Pawl,
             _ => true,
         });
         features

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use pawl_e2e::sidecar::SidecarProcess;
 use serde_json::{Value, json};
 
-use super::Feature;
+use super::{Feature, caller::Caller};
 use crate::{Error, api_client::ApiClient, cases::held::acquire_all, metrics::lost_leases};
 
 const RIVAL_KEY: &str = "warehouse/lyon/stocktake";
@@ -33,6 +33,9 @@ pub(super) enum Operation {
     Lead,
     Inspect,
     List,
+    ListAll,
+    Status,
+    Break,
 }
 
 #[derive(Debug)]
@@ -98,8 +101,24 @@ impl Scene {
         Ok(())
     }
 
-    /// Returns the next call for `feature`.
-    pub(super) fn call(&self, feature: Feature) -> Call {
+    /// Returns the µs of the next call for `feature`, without those of its preparation.
+    pub(super) async fn time(&self, feature: Feature, caller: &mut Caller) -> Result<f64, Error> {
+        let call = self.call(feature);
+        if feature != Feature::Break {
+            return caller.time(&call).await;
+        }
+
+        let mut client = ApiClient::connect_to(&self.sidecar).await?;
+        let path = SidecarProcess::lock_path(&call.keys[0]);
+        let lease = client.acquire(&path, "").await?;
+        let micros = caller.time(&call).await?;
+
+        // The key would otherwise stay closed, and add to the held keys of the next calls.
+        client.release_lost(&lease.id).await?;
+        Ok(micros)
+    }
+
+    fn call(&self, feature: Feature) -> Call {
         let fresh = |count| (0..count).map(|_| self.fresh_key()).collect();
         let (operation, keys) = match feature {
             Feature::Lock => (Operation::Lock, fresh(1)),
@@ -112,6 +131,9 @@ impl Scene {
             Feature::Lead => (Operation::Lead, fresh(1)),
             Feature::Inspect => (Operation::Inspect, vec![RIVAL_KEY.into()]),
             Feature::List => (Operation::List, Vec::new()),
+            Feature::ListAll => (Operation::ListAll, Vec::new()),
+            Feature::Status => (Operation::Status, Vec::new()),
+            Feature::Break => (Operation::Break, fresh(1)),
         };
 
         Call {
