@@ -11,33 +11,21 @@ import (
 // longAgo is a read deadline that interrupts a blocked Read.
 var longAgo = time.Unix(1, 0)
 
-// errDrained means that there is no data yet, and that there is time to wait for it.
-var errDrained = errors.New("drained")
-
 // A drainableConn can tell when its reader has consumed everything that has arrived. Package http
 // has no way to read a response without blocking, which a lease needs before it declares a loss.
 type drainableConn struct {
 	net.Conn
+	closeOnce sync.Once
+	// closed is closed together with the connection.
+	closed chan struct{}
 
-	// mu guards the fields below, and the read deadline. That is longAgo while onDrained is not
-	// nil, and otherwise timeLimit.
+	// mu guards onDrained and the read deadline, which is longAgo while onDrained is not nil.
 	mu        sync.Mutex
 	onDrained chan struct{}
-	timeLimit time.Time
 }
 
-// setTimeLimit is like SetDeadline, but a Read still returns the data that has already arrived. A
-// pause of this process is therefore not taken for a silent sidecar.
-func (c *drainableConn) setTimeLimit(limit time.Time) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-
-	c.timeLimit = limit
-	// These calls fail only if the connection is closed, which the next Read reports.
-	_ = c.SetDeadline(limit)
-	if c.onDrained != nil {
-		_ = c.SetReadDeadline(longAgo)
-	}
+func newDrainableConn(socket net.Conn) *drainableConn {
+	return &drainableConn{Conn: socket, closed: make(chan struct{})}
 }
 
 // drained returns a channel that is closed the next time that a Read finds no data.
@@ -47,6 +35,7 @@ func (c *drainableConn) drained() <-chan struct{} {
 
 	if c.onDrained == nil {
 		c.onDrained = make(chan struct{})
+		// This fails only if the connection is closed, which its reader reports.
 		_ = c.SetReadDeadline(longAgo)
 	}
 	return c.onDrained
@@ -58,7 +47,7 @@ func (c *drainableConn) Read(p []byte) (int, error) {
 		if errors.Is(err, os.ErrDeadlineExceeded) {
 			n, err = c.drain(p)
 		}
-		if err != errDrained {
+		if !errors.Is(err, os.ErrDeadlineExceeded) {
 			return n, err
 		}
 	}
@@ -78,9 +67,18 @@ func (c *drainableConn) drain(p []byte) (int, error) {
 		close(c.onDrained)
 		c.onDrained = nil
 	}
-	if !c.timeLimit.IsZero() && time.Until(c.timeLimit) <= 0 {
-		return 0, err
-	}
-	_ = c.SetReadDeadline(c.timeLimit)
-	return 0, errDrained
+	_ = c.SetReadDeadline(time.Time{})
+	return n, err
+}
+
+// Write leaves a failure to the reader, which may first find the response of a server that has
+// refused a large request without reading all of it.
+func (c *drainableConn) Write(p []byte) (int, error) {
+	_, _ = c.Conn.Write(p)
+	return len(p), nil
+}
+
+func (c *drainableConn) Close() error {
+	defer c.closeOnce.Do(func() { close(c.closed) })
+	return c.Conn.Close()
 }

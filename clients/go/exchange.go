@@ -1,124 +1,143 @@
 package pawl
 
 import (
-	"cmp"
 	"context"
-	"io"
-	"math"
+	"errors"
 	"net/http"
+	"net/http/httptrace"
+	"os"
 	"sync"
+	"sync/atomic"
 	"time"
 )
 
-// maxHeadSize bounds the headers of another server that has the sidecar's address.
-const maxHeadSize = 1 << 20
+// recentUse is less than a restart of the sidecar takes. A connection that has been idle for no
+// longer is reused without a check.
+const recentUse = 10 * time.Millisecond
 
-// An exchange is one request and its response, whose body it reads. Package http writes the request
-// and parses the response, in the goroutine of the caller. Nothing is repeated or redirected.
+// errStaleConn means that the sidecar had closed an idle connection, so nothing was sent.
+var errStaleConn = errors.New("the idle connection was closed")
+
+// An exchange is one request and its response. It adds what a context cannot express: a time limit
+// that can be moved, and that does not take a pause of this process for a silent sidecar.
 //
-// One goroutine at a time may call Read, hasUnread and finish. Any goroutine may call the rest.
+// One goroutine at a time may read the response. Any goroutine may call the methods.
 type exchange struct {
-	pool     *connectionPool
 	response *http.Response
-	// detach ends the effect of the request's context.
+	// ctx belongs to the request. It has none of the caller's values, so the caller's hooks of
+	// package httptrace never see a lease id. Canceling it closes the connection, unless the
+	// response is complete.
+	ctx    context.Context
+	cancel context.CancelCauseFunc
+	// detach ends the effect of the caller's context.
 	detach func() bool
-	// isComplete is set when the body has been read to its end.
-	isComplete bool
 
-	// mu guards conn, which is nil once the connection is closed or may serve another exchange.
-	mu   sync.Mutex
-	conn *connection
+	conn atomic.Pointer[drainableConn]
+	// isComplete is set before package http reads the connection for another request.
+	isComplete atomic.Bool
+
+	// mu guards the fields below.
+	mu       sync.Mutex
+	giveUpAt time.Time
+	timer    *time.Timer
 }
 
 // startExchange sends a request, and reads the head of its response. The exchange fails at giveUpAt
-// or when ctx is done. Unless there is an error, the caller must finish or disconnect it.
+// or when ctx is done. Unless there is an error, the caller must finish it.
 func startExchange(
-	ctx context.Context, pool *connectionPool, request *http.Request, giveUpAt time.Time,
+	ctx context.Context, pool *http.Transport, request *http.Request, giveUpAt time.Time,
 ) (*exchange, error) {
 	if err := ctx.Err(); err != nil {
 		return nil, err
 	}
-	conn, err := pool.get(ctx, giveUpAt)
-	if err != nil {
-		return nil, err
-	}
-	conn.setTimeLimit(giveUpAt)
-	conn.quota.N = maxHeadSize
 
-	x := &exchange{pool: pool, conn: conn}
+	x := new(exchange)
+	x.ctx, x.cancel = context.WithCancelCause(context.Background())
 	x.detach = context.AfterFunc(ctx, x.disconnect)
+	x.setTimeLimit(giveUpAt)
 
-	// A server may refuse a large request, and close the connection before it has read all of it.
-	writeErr := cmp.Or(request.Write(conn.writer), conn.writer.Flush())
-	x.response, err = http.ReadResponse(conn.reader, request)
+	isStale := false
+	traced := httptrace.WithClientTrace(x.ctx, &httptrace.ClientTrace{
+		GotConn:     func(info httptrace.GotConnInfo) { isStale = !x.adopt(info) },
+		PutIdleConn: func(error) { x.isComplete.Store(true) },
+	})
+
+	var err error
+	x.response, err = pool.RoundTrip(request.WithContext(traced))
+	if err == nil && x.response.StatusCode == http.StatusSwitchingProtocols {
+		// Such a body is the connection itself, on which the context has no effect.
+		_ = x.response.Body.Close()
+		err = errors.ErrUnsupported
+	}
 	if err != nil {
 		x.finish()
-		return nil, cmp.Or(writeErr, err)
-	}
-	conn.quota.N = math.MaxInt64
-	x.isComplete = x.response.Body == http.NoBody
-
-	// An interim response is followed by another one.
-	if writeErr != nil || x.response.StatusCode < http.StatusOK {
-		x.response.Close = true
+		if isStale {
+			return nil, errStaleConn
+		}
+		return nil, err
 	}
 	return x, nil
 }
 
-func (x *exchange) Read(p []byte) (int, error) {
-	n, err := x.response.Body.Read(p)
-	if err == io.EOF {
-		x.isComplete = true
+// adopt reports whether the request's connection is still open. Right after a pause of this
+// process, package http may not have noticed yet that the sidecar has restarted.
+func (x *exchange) adopt(info httptrace.GotConnInfo) bool {
+	conn := info.Conn.(*drainableConn)
+	x.conn.Store(conn)
+	if info.IdleTime <= recentUse {
+		return true
 	}
-	return n, err
+
+	select {
+	case <-conn.drained():
+		return true
+	case <-conn.closed:
+		return false
+	}
 }
 
-// hasUnread reports whether the end of the body, or more than Read has returned, was received.
-func (x *exchange) hasUnread() (hasUnread bool) {
-	x.withConn(func(conn *connection) { hasUnread = conn.reader.Buffered() > 0 })
-	return hasUnread || x.isComplete
+// drained is like the method of drainableConn. The connection may be drained by package http
+// instead of the response's reader, but only after isComplete is set.
+func (x *exchange) drained() <-chan struct{} {
+	return x.conn.Load().drained()
 }
 
 // setTimeLimit replaces the time at which the exchange fails. The zero time means never.
 func (x *exchange) setTimeLimit(giveUpAt time.Time) {
-	x.withConn(func(conn *connection) { conn.setTimeLimit(giveUpAt) })
-}
+	x.mu.Lock()
+	defer x.mu.Unlock()
 
-// drained is like the method of drainableConn, but returns nil if the exchange has ended.
-func (x *exchange) drained() (drained <-chan struct{}) {
-	x.withConn(func(conn *connection) { drained = conn.drained() })
-	return drained
-}
-
-// disconnect closes the connection, which interrupts a Read. After finish it has no effect.
-func (x *exchange) disconnect() {
-	if conn := x.takeConn(); conn != nil {
-		_ = conn.Close()
+	x.giveUpAt = giveUpAt
+	if x.timer != nil {
+		x.timer.Stop()
+	}
+	if !giveUpAt.IsZero() && x.ctx.Err() == nil {
+		x.timer = time.AfterFunc(time.Until(giveUpAt), func() { x.expire(giveUpAt) })
 	}
 }
 
-// finish ends the exchange. Only a response that was read to its end leaves a reusable connection.
+// expire fails the exchange, unless the data that has arrived ends it or moves its time limit.
+func (x *exchange) expire(giveUpAt time.Time) {
+	if x.conn.Load() != nil {
+		select {
+		case <-x.drained():
+		case <-x.ctx.Done():
+		}
+	}
+
+	x.mu.Lock()
+	defer x.mu.Unlock()
+	if x.giveUpAt.Equal(giveUpAt) {
+		x.cancel(os.ErrDeadlineExceeded)
+	}
+}
+
+// disconnect interrupts a read. Only a response that was read to its end keeps its connection.
+func (x *exchange) disconnect() { x.cancel(nil) }
+
+// finish ends the exchange, once nothing more is read from it.
 func (x *exchange) finish() {
 	x.detach()
-	if !x.isComplete || x.response.Close {
-		x.disconnect()
-	} else if conn := x.takeConn(); conn != nil {
-		x.pool.put(conn)
-	}
-}
-
-func (x *exchange) withConn(use func(*connection)) {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	if x.conn != nil {
-		use(x.conn)
-	}
-}
-
-func (x *exchange) takeConn() *connection {
-	x.mu.Lock()
-	defer x.mu.Unlock()
-	conn := x.conn
-	x.conn = nil
-	return conn
+	x.disconnect()
+	x.setTimeLimit(time.Time{})
 }

@@ -2,14 +2,16 @@ package pawl
 
 import (
 	"bufio"
+	"context"
 	"errors"
 	"io"
 	"net"
 	"net/http"
+	"net/http/httptrace"
 	"os"
 	"strings"
+	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 )
 
@@ -65,39 +67,92 @@ func TestHeadOfAResponseIsBounded(t *testing.T) {
 }
 
 func TestTimeLimitSparesDataThatHasArrived(t *testing.T) {
-	conn, peer := connectPair(t)
-	buffer := make([]byte, 1)
+	peers := make(chan net.Conn, 1)
+	locks := newRawClient(t, func(conn net.Conn) {
+		io.WriteString(conn, "HTTP/1.1 200 OK\r\n\r\n")
+		peers <- conn
+		<-t.Context().Done()
+	})
+	x, err := locks.transport.(*httpTransport).send(
+		t.Context(), http.MethodGet, "/", nil, http.StatusOK, time.Time{})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer x.finish()
 
-	// Once the first byte has been read, the second one is pending.
-	io.WriteString(peer, "ab")
-	conn.Read(buffer)
-	conn.setTimeLimit(time.Now().Add(-time.Second))
+	// The reader is late, as after a pause.
+	io.WriteString(<-peers, "b")
+	x.setTimeLimit(time.Now().Add(-time.Second))
+	time.Sleep(50 * time.Millisecond)
 
-	if rest, err := io.ReadAll(conn); string(rest) != "b" || !errors.Is(err, os.ErrDeadlineExceeded) {
+	rest, err := io.ReadAll(x.response.Body)
+	if string(rest) != "b" || !errors.Is(err, os.ErrDeadlineExceeded) {
 		t.Errorf("got %q and %v, want the pending data and a timeout", rest, err)
 	}
 }
 
-func TestEachIdleConnectionExpiresAtItsOwnTime(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var pool connectionPool
-		waitForClose := func(results chan<- time.Duration) {
-			socket, peer := net.Pipe()
-			idleSince := time.Now()
-			pool.put(newConnection(socket))
-			io.ReadAll(peer)
-			results <- time.Since(idleSince)
-		}
+// A pausedConn notices its end only when it is drained or reused, as after a pause.
+type pausedConn struct {
+	*net.TCPConn
+	pause      context.Context
+	resume     context.CancelFunc
+	hasWritten atomic.Bool
+}
 
-		results := make(chan time.Duration)
-		go waitForClose(results)
-		time.Sleep(idleTimeout / 3)
-		go waitForClose(results)
+func (c *pausedConn) Read(p []byte) (int, error) {
+	n, err := c.TCPConn.Read(p)
+	if err == io.EOF {
+		<-c.pause.Done()
+	}
+	return n, err
+}
 
-		for range 2 {
-			if got := <-results; got != idleTimeout {
-				t.Errorf("a connection was closed after %v, want %v", got, idleTimeout)
-			}
-		}
+func (c *pausedConn) SetReadDeadline(limit time.Time) error {
+	defer c.resume()
+	return c.TCPConn.SetReadDeadline(limit)
+}
+
+func (c *pausedConn) Write(p []byte) (int, error) {
+	if c.hasWritten.Swap(true) {
+		defer c.resume()
+	}
+	return c.TCPConn.Write(p)
+}
+
+func TestTryAvoidsAnIdleConnectionThatEndedDuringAPause(t *testing.T) {
+	closed := make(chan struct{}, 2)
+	locks := newRawClient(t, func(conn net.Conn) {
+		io.WriteString(conn, "HTTP/1.1 423 Locked\r\ncontent-length: 0\r\n\r\n")
+		conn.Close()
+		closed <- struct{}{}
 	})
+	pool := locks.transport.(*httpTransport).pool
+	pool.DialContext = func(_ context.Context, network, address string) (net.Conn, error) {
+		socket, err := net.Dial(network, address)
+		if err != nil {
+			return nil, err
+		}
+		conn := &pausedConn{TCPConn: socket.(*net.TCPConn)}
+		conn.pause, conn.resume = context.WithCancel(t.Context())
+		return newDrainableConn(conn), nil
+	}
+
+	for range 2 {
+		if _, _, err := locks.TryLock(t.Context(), "k"); err != nil {
+			t.Fatal(err)
+		}
+		<-closed
+		time.Sleep(2 * recentUse)
+	}
+}
+
+func TestCallersTraceSeesNoRequest(t *testing.T) {
+	traced := httptrace.WithClientTrace(t.Context(), &httptrace.ClientTrace{
+		GetConn: func(string) { t.Error("a request was traced") },
+	})
+
+	work := func(context.Context, *Lease) error { return nil }
+	if err := newScriptedClient(t, "", true).WithLock(traced, "k", work); err != nil {
+		t.Fatal(err)
+	}
 }

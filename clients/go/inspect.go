@@ -43,7 +43,7 @@ func (t *httpTransport) inspect(ctx context.Context, policy, key string) (*keySt
 	defer x.finish()
 
 	var state keyState
-	content, err := io.ReadAll(x)
+	content, err := io.ReadAll(x.response.Body)
 	if err == nil {
 		err = json.Unmarshal(content, &state)
 	}

@@ -110,7 +110,7 @@ func connectPair(t *testing.T) (conn *drainableConn, peer net.Conn) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { peer.Close() })
-	return &drainableConn{Conn: socket}, peer
+	return newDrainableConn(socket), peer
 }
 
 func TestDrainedWaitsForPendingDataAndKeepsTheConnection(t *testing.T) {
