@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"encoding/json"
+	"fmt"
 	"io"
 	"net/http"
 	"net/url"
@@ -15,9 +16,11 @@ const inspectTimeout = 10 * time.Second
 // keyState is what the sidecar knows of a key.
 type keyState struct {
 	Holder
-	Held    *bool       `json:"held"`
-	Policy  string      `json:"policy"`
-	Holders []keyHolder `json:"holders"`
+	Held         *bool       `json:"held"`
+	Policy       string      `json:"policy"`
+	Holders      []keyHolder `json:"holders"`
+	Reason       string      `json:"reason"`
+	RetryAfterMs int64       `json:"retryAfterMs"`
 }
 
 type keyHolder struct {
@@ -27,10 +30,29 @@ type keyHolder struct {
 
 func (t *httpTransport) holder(ctx context.Context, policy, key string) (*Holder, error) {
 	state, err := t.inspect(ctx, policy, key)
-	if err != nil || !*state.Held {
+	switch {
+	case err != nil:
 		return nil, err
+	case *state.Held:
+		return &Holder{Owner: cmp.Or(state.Owner, "an unknown owner"), Token: state.Token}, nil
+	case state.Reason == "recovering":
+		return nil, state.pauseError()
+	default:
+		return nil, nil
 	}
-	return &Holder{Owner: cmp.Or(state.Owner, "an unknown owner"), Token: state.Token}, nil
+}
+
+// pauseError is like the error of an acquire in a recovery pause.
+func (s *keyState) pauseError() *Error {
+	end := "until those have expired"
+	if s.RetryAfterMs > 0 {
+		end = fmt.Sprintf("for another %d s", (s.RetryAfterMs+999)/1000)
+	}
+
+	err := unavailable("backend_recovering",
+		"the holder is unknown: the server may have lost locks, and grants are paused %s", end)
+	err.Reason, err.RetryAfter = s.Reason, milliseconds(s.RetryAfterMs)
+	return err
 }
 
 // inspect returns the context's error if that ends the request.

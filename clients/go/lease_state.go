@@ -2,6 +2,7 @@ package pawl
 
 import (
 	"errors"
+	"fmt"
 	"sync"
 	"time"
 )
@@ -67,25 +68,29 @@ func (s *leaseState) release(done bool) error {
 
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if refusal := asKind(err, ErrLost); refusal != nil && s.loss == nil {
-		s.loss = lost(s.keys, leaseEnd{refusal.Reason, refusal.Detail})
+	if refusal := asKind(err, ErrLost); refusal != nil {
+		s.recordRefusal(refusal)
 	}
 
 	// Without a mark, other errors do not matter, because closing the stream releases too.
 	if s.loss == nil && done && err != nil {
-		return unavailable("not_marked",
+		failure := unavailable("not_marked",
 			"the work succeeded but was not marked as done, and may run again: %v", err)
+		if cause, ok := errors.AsType[*Error](err); ok {
+			failure.Reason, failure.RetryAfter = cause.Reason, cause.RetryAfter
+		}
+		return failure
 	}
 	return s.loss
 }
 
 func (s *leaseState) sendRelease() error {
 	s.mu.Lock()
-	loss := asKind(s.loss, ErrLost)
+	hasGivenUp := s.hasGivenUp()
 	s.mu.Unlock()
 
 	kind, timeout := releasePlain, min(releaseTimeout, s.untilDeadline())
-	if loss != nil && loss.Reason == endDeadline.reason {
+	if hasGivenUp {
 		kind, timeout = releaseGiveUp, giveUpTimeout
 	}
 
@@ -174,6 +179,25 @@ func (s *leaseState) untilDeadline() time.Duration {
 // The remaining methods need s.mu.
 
 func (s *leaseState) isHeld() bool { return s.loss == nil && !s.isReleased }
+
+func (s *leaseState) hasGivenUp() bool {
+	loss := asKind(s.loss, ErrLost)
+	return loss != nil && loss.Reason == endDeadline.reason
+}
+
+// recordRefusal takes note of a loss that the response to the release reports.
+func (s *leaseState) recordRefusal(refusal *Error) {
+	switch {
+	case s.loss == nil:
+		s.loss = lost(s.keys, leaseEnd{refusal.Reason, refusal.Detail})
+	case s.hasGivenUp() && refusal.Reason != endReleased.reason:
+		// Only the sidecar knows why no renewal came.
+		explained := lost(s.keys, leaseEnd{endDeadline.reason, fmt.Sprintf(
+			"%s; the sidecar reports %s: %s", endDeadline.detail, refusal.Reason, refusal.Detail)})
+		explained.explains = s.loss
+		s.loss = explained
+	}
+}
 
 func (s *leaseState) untilSignal(now time.Time) time.Duration {
 	return max(0, s.deadline.remaining(now)) - s.margin

@@ -59,6 +59,34 @@ func TestLossThatArrivesWithTheGrantStartsNoWork(t *testing.T) {
 	}
 }
 
+// An expiredStream tells only the release why no renewal came.
+type expiredStream struct{ stream }
+
+func (expiredStream) follow(observer) {}
+func (expiredStream) catchUp()        {}
+func (expiredStream) close()          {}
+func (expiredStream) release(releaseKind, time.Time) error {
+	return &Error{Kind: ErrLost, Reason: "expired", Detail: "a full disk"}
+}
+
+func TestWorkThatReturnsItsDeadlineGetsOneErrorWithTheSidecarsReason(t *testing.T) {
+	g := grant{deadline: newDeadline(0, time.Now())}
+	lease := newLease(t.Context(), &request{keys: []string{"k"}}, expiredStream{}, g, time.Second)
+
+	err := lease.run(t.Context(), func(ctx context.Context, _ *Lease) error {
+		<-ctx.Done()
+		return context.Cause(ctx)
+	})
+
+	text := fmt.Sprint(err)
+	if !strings.HasSuffix(text, "expired: a full disk") || strings.Count(text, "(deadline)") != 1 {
+		t.Errorf("got %s, want the loss once, with its cause", text)
+	}
+	if !errors.Is(err, context.Cause(lease.Context())) {
+		t.Error("the error does not match the cause of the context")
+	}
+}
+
 // A pausedStream has a loss that its goroutine has not read yet.
 type pausedStream struct {
 	stream

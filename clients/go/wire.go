@@ -197,6 +197,8 @@ type problem struct {
 	Reason string  `json:"reason"`
 	Detail string  `json:"detail"`
 	Holder *Holder `json:"holder"`
+
+	RetryAfterMs int64 `json:"retryAfterMs"`
 }
 
 // decodeProblem leaves the fields empty that it cannot decode, as in another server's response.
@@ -209,8 +211,10 @@ func decodeProblem(data []byte) problem {
 // toError lets the status select the error, so that new codes need no new client.
 func (p problem) toError(status int) error {
 	err := &Error{
-		Code:   cmp.Or(p.Code, fmt.Sprintf("http_%d", status)),
-		Detail: cmp.Or(p.Detail, fmt.Sprintf("unexpected HTTP status %d", status)),
+		Code:       cmp.Or(p.Code, fmt.Sprintf("http_%d", status)),
+		Reason:     p.Reason,
+		RetryAfter: milliseconds(p.RetryAfterMs),
+		Detail:     cmp.Or(p.Detail, fmt.Sprintf("unexpected HTTP status %d", status)),
 	}
 
 	switch {
