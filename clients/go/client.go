@@ -181,7 +181,9 @@ func (c *Client) TryLockAll(
 //
 // The errors are those of [Client.WithLock], and [ErrUnavailable] with the code "not_marked" if the
 // work succeeded but its mark is not confirmed. If the work returns nil after ctx is done, the
-// error matches ctx.Err().
+// error matches ctx.Err(). Without [Keep], the work does not start if the key's last 256
+// occurrences all ran without it in the last 15 minutes. That is [ErrInvalid], with the code
+// "too_many_occurrences".
 func (c *Client) Once(
 	ctx context.Context, key string, work Work, options ...Option,
 ) (ran bool, err error) {
@@ -235,6 +237,9 @@ func (c *Client) Lead(ctx context.Context, key string, work Work, options ...Opt
 
 // Holder asks who holds a key, and returns nil if nobody does. The result is only a hint, for
 // example for a follower that looks for its leader, because the key can move at any time.
+//
+// During a recovery pause, the server may have forgotten the holder. If it knows none, Holder fails
+// with [ErrUnavailable], whose [Error] has the reason "recovering" and the time that is left.
 //
 // Of the options, it uses only [Policy]. It sends one request, which times out after 10 s.
 func (c *Client) Holder(ctx context.Context, key string, options ...Option) (*Holder, error) {

@@ -42,14 +42,11 @@ var sharedMemorySidecar MemorySidecar
 type MemorySidecar struct {
 	mu sync.Mutex
 	// claims is in the order of arrival.
-	claims []*claim
-	// marks has the time until which each run counts as done.
-	marks     map[runID]time.Time
+	claims    []*claim
+	marks     map[jobID]mark
 	lastToken int64
 	isFailing bool
 }
-
-type runID struct{ policy, key, occurrence string }
 
 // SharedMemorySidecar returns the double of all clients in this process whose URL is "memory:".
 func SharedMemorySidecar() *MemorySidecar { return &sharedMemorySidecar }
@@ -192,8 +189,10 @@ func (m *MemorySidecar) waitForTurn(ctx context.Context, c *claim) error {
 		if m.isFailing || c.hasFailed {
 			return failingError()
 		}
-		if c.op == opOnce && time.Now().Before(m.marks[c.runID()]) {
-			return errAlreadyDone
+		if c.op == opOnce {
+			if err := m.marks[c.jobID()].refusal(&c.request); err != nil {
+				return err
+			}
 		}
 		blocker := m.findBlocker(c)
 		if blocker == nil {

@@ -87,9 +87,9 @@ func (c *claim) release(kind releaseKind, _ time.Time) error {
 			return failingError()
 		}
 		if m.marks == nil {
-			m.marks = make(map[runID]time.Time)
+			m.marks = make(map[jobID]mark)
 		}
-		m.marks[c.runID()] = time.Now().Add(cmp.Or(c.keep.value, maxDuration))
+		m.marks[c.jobID()] = m.marks[c.jobID()].add(&c.request)
 	}
 
 	c.end(endReleased)
@@ -180,8 +180,8 @@ func (c *claim) conflictsWith(other *claim) bool {
 	return isSamePolicy && sharesKey && !(c.shared && other.shared)
 }
 
-func (c *claim) runID() runID {
-	return runID{c.policy, c.keys[0], c.occurrence}
+func (c *claim) jobID() jobID {
+	return jobID{c.policy, c.keys[0]}
 }
 
 func (c *claim) holderOf(key string) *Holder {

@@ -116,6 +116,8 @@ func Permits(n int) Option {
 // Occurrence names the run of Once, for example with a date. All replicas must use the same name
 // for the same run, so they need the same time zone. Leave it out if the key itself names a single
 // run, as the id of a message does.
+//
+// A key remembers only its last 256 occurrences, so a tenant or a message belongs in the key.
 func Occurrence(name string) Option {
 	return onlyFor("Occurrence", []operation{opOnce}, func(r *request) error {
 		if name == "" || !utf8.ValidString(name) {
@@ -126,8 +128,9 @@ func Occurrence(name string) Option {
 	})
 }
 
-// Keep sets how long a successful run of Once counts as done. It is required without an
-// [Occurrence]. With one, the default is 400 days.
+// Keep sets how long a successful run of Once counts as done, while it is among the last 256
+// occurrences of its key. With an [Occurrence], it is at most 400 days, and the default is a
+// century, so set it if your keys are ever new. Without one, it is required, and at most 30 days.
 func Keep(d time.Duration) Option {
 	return onlyFor("Keep", []operation{opOnce}, func(r *request) error {
 		return r.keep.set("Keep", d)

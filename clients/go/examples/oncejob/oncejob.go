@@ -20,6 +20,10 @@ import (
 // grace is how far from its scheduled time gocron may start a job.
 const grace = time.Minute
 
+// keep is the longest that a caller can set. Without it, Pawl refuses a job that runs every second,
+// because its key remembers only the last 256 runs.
+const keep = 400 * 24 * time.Hour
+
 // parser refuses "@every", whose times depend on when a replica started.
 var parser = cron.NewParser(
 	cron.SecondOptional | cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow)
@@ -49,7 +53,7 @@ func Add(
 
 		_, err := locks.Once(ctx, key, func(ctx context.Context, lease *pawl.Lease) error {
 			return work(ctx, lease, scheduledAt)
-		}, pawl.Occurrence(scheduledAt.Format(time.RFC3339)))
+		}, pawl.Occurrence(scheduledAt.Format(time.RFC3339)), pawl.Keep(keep))
 		return err
 	})
 

@@ -3,7 +3,9 @@ package oncejob
 import (
 	"context"
 	"errors"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/go-co-op/gocron/v2"
@@ -62,6 +64,27 @@ func TestOneReplicaTakesOverAFailedRunAndTheThirdSkipsIt(t *testing.T) {
 	if len(runs) != 2 || !runs[0].Equal(due) || !runs[1].Equal(due) {
 		t.Errorf("got the runs %v, want two of %v", runs, due)
 	}
+}
+
+func TestAJobOfEverySecondIsNeverRefused(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		locks, err := pawl.NewClient(pawl.WithMemorySidecar(new(pawl.MemorySidecar)))
+		must(t, err)
+		scheduler, err := gocron.NewScheduler()
+		must(t, err)
+		defer scheduler.Shutdown()
+
+		var runs atomic.Int32
+		work := func(context.Context, *pawl.Lease, time.Time) error { runs.Add(1); return nil }
+		_, err = Add(scheduler, locks, "poll", "* * * * * *", work)
+		must(t, err)
+		scheduler.Start()
+
+		time.Sleep(300*time.Second + time.Second/2)
+		if got := runs.Load(); got != 300 {
+			t.Errorf("got %d runs in 300 s", got)
+		}
+	})
 }
 
 func TestEarlyAndLateStartsGetTheSameScheduledTime(t *testing.T) {
