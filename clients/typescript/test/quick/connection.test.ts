@@ -1,10 +1,13 @@
 /** Tests the use of connections, with responses that only another server would send. */
 
 import assert from "node:assert/strict";
+import { subscribe, unsubscribe } from "node:diagnostics_channel";
 import { once } from "node:events";
+import type { ClientRequest } from "node:http";
 import { type AddressInfo, createServer, type Socket } from "node:net";
 import { type TestContext, test } from "node:test";
 import { Client } from "@pawl/client";
+import { startSidecar } from "../sidecar.ts";
 
 const STATE = JSON.stringify({ held: true, owner: "zoë", fencingToken: 7, holders: [] });
 const HOLDER = { owner: "zoë", token: 7 };
@@ -70,4 +73,22 @@ test("a connection is kept where timers are numbers, as in jsdom", async (t) => 
   assert.deepEqual(await locks.holder("k"), HOLDER);
   assert.deepEqual(await locks.holder("k"), HOLDER);
   assert.equal(sockets.length, 1);
+});
+
+test("a tracer that subscribes to node:http sees no lease id", async (t) => {
+  const locks = new Client({ url: (await startSidecar(t)).url });
+  const paths = new Set<string>();
+  const record = (message: unknown) => {
+    paths.add((message as { request: ClientRequest }).request.path);
+  };
+  for (const name of ["request.created", "request.start", "response.finish"]) {
+    subscribe(`http.client.${name}`, record);
+    t.after(() => unsubscribe(`http.client.${name}`, record));
+  }
+
+  // Only a release with the true id marks the run.
+  const run = () => locks.once("k", () => {}, { occurrence: "today" });
+  assert.equal((await run()).ran, true);
+  assert.equal((await run()).ran, false);
+  assert.deepEqual([...paths], ["/v1/once/-/k", "/v1/leases/REDACTED"]);
 });

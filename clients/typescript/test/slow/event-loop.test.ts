@@ -7,13 +7,9 @@ import { test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 import { Worker } from "node:worker_threads";
 import { Client } from "@pawl/client";
-import { startSidecar } from "../sidecar.ts";
+import { block, startSidecar } from "../sidecar.ts";
 
 const TTL_MS = 2000;
-
-function block(ms: number): void {
-  Atomics.wait(new Int32Array(new SharedArrayBuffer(4)), 0, 0, ms);
-}
 
 for (const url of ["url", "unixUrl"] as const) {
   test(`check reads the renewals that a blocked event loop has missed (${url})`, async (t) => {
@@ -27,6 +23,21 @@ for (const url of ["url", "unixUrl"] as const) {
     // The HTTP parser has seen those bytes too, so the stream continues.
     await setTimeout(TTL_MS);
     lease.check();
+  });
+
+  test(`a restart of the sidecar during a block fails no later call (${url})`, async (t) => {
+    const sidecar = await startSidecar(t);
+    const locks = new Client({ url: sidecar[url] });
+    const leaveIdleConnections = () => Promise.all([..."abc"].map((key) => locks.holder(key)));
+
+    await leaveIdleConnections();
+    sidecar.restartSync();
+    assert.equal(await locks.holder("k"), null);
+
+    await leaveIdleConnections();
+    sidecar.restartSync();
+    await using lease = await locks.tryLock("k");
+    assert.ok(lease);
   });
 }
 
