@@ -3,7 +3,7 @@
 import { AsyncLocalStorage } from "node:async_hooks";
 import { createInterface } from "node:readline";
 import { inspect } from "node:util";
-import { Client, HeldError, type Lease, LostError, PawlError } from "@pawl/client";
+import { Client, HeldError, type Lease, PawlError } from "@pawl/client";
 import { MemorySidecar } from "@pawl/client/testing";
 
 interface Command {
@@ -164,7 +164,8 @@ function describe(error: Error): object {
     kind: error.name.replace(/Error$/, ""),
     message: error.message,
     code: error.code,
-    reason: error instanceof HeldError || error instanceof LostError ? error.reason : undefined,
+    reason: error.reason,
+    retryAfterMs: error.retryAfterMs,
     holder: error instanceof HeldError ? error.holder?.owner : undefined,
     workError,
   };

@@ -182,6 +182,9 @@ export class Client implements Disposable {
    * Asks who holds a key, and returns `null` if nobody does. The result is only a hint, for example
    * for a follower that looks for its leader, because the key can move at any time. It sends one
    * request, which times out after 10 s.
+   *
+   * @throws {@link UnavailableError} with the reason `recovering` and the time that is left, if the
+   *   server is in a recovery pause and knows no holder. It may have forgotten one.
    */
   async holder(key: string, options: Pick<LeaseOptions, "policy"> = {}): Promise<Holder | null> {
     const { policy, keys } = buildRequest("holder", this.#policy, key, options);

@@ -13,6 +13,7 @@ export {
   InvalidError,
   LostError,
   PawlError,
+  type PawlErrorOptions,
   UnavailableError,
 } from "./errors.js";
 export type { Lease, Work } from "./lease.js";

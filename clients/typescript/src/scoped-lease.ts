@@ -159,11 +159,15 @@ export class ScopedLease implements Lease {
         await this.#waitUntil(() => this.#inner.size === 0, Infinity, job.signal);
       }
     } catch (error) {
+      // The release may replace the loss with one that has the sidecar's reason.
+      const isOwnError = error !== this.loss;
       await this.release().catch(() => {});
 
       const loss = this.loss;
-      const isOwnError = loss && error !== loss;
-      throw isOwnError ? new LostError(loss.message, loss.reason, { cause: error }) : error;
+      if (loss && isOwnError) {
+        throw new LostError(loss.message, loss.reason, { cause: error });
+      }
+      throw loss ?? error;
     }
 
     await this.#beginRelease(job !== undefined);

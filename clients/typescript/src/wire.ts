@@ -140,19 +140,38 @@ export interface KeyState {
   holder: Holder | null;
   policy: string;
   holders: readonly { fencingToken?: number; mode: string }[];
+  /** In a recovery pause, an error like that of an acquire. */
+  pause: UnavailableError | undefined;
 }
 
 /** Throws an `UnavailableError` for anything else, such as the response of another server. */
 export function decodeKeyState(body: string): KeyState {
   try {
-    const { held, owner = "an unknown owner", fencingToken, policy, holders } = JSON.parse(body);
+    const state = JSON.parse(body);
+    const { held, owner = "an unknown owner", fencingToken, policy, holders } = state;
     if (typeof held !== "boolean") {
       throw new TypeError("expected a boolean");
     }
-    return { holder: held ? { owner, token: fencingToken } : null, policy, holders: [...holders] };
+    return {
+      holder: held ? { owner, token: fencingToken } : null,
+      policy,
+      holders: [...holders],
+      pause: state.reason === "recovering" ? pauseError(state.retryAfterMs) : undefined,
+    };
   } catch {
     throw new UnavailableError("the response is not the state of a key", "no_sidecar");
   }
+}
+
+function pauseError(retryAfterMs: number | undefined): UnavailableError {
+  const end = retryAfterMs
+    ? `for another ${Math.ceil(retryAfterMs / 1000)} s`
+    : "until those have expired";
+  return new UnavailableError(
+    `the holder is unknown: the server may have lost locks, and grants are paused ${end}`,
+    "backend_recovering",
+    { reason: "recovering", retryAfterMs },
+  );
 }
 
 /** Converts an error response. The status decides, so that new codes need no new client. */
@@ -160,6 +179,7 @@ export function decodeError(status: number, body: string): Error {
   const problem = parseProblem(body);
   const code = problem.code ?? `http_${status}`;
   const detail = problem.detail ?? `unexpected HTTP status ${status}`;
+  const options = { reason: problem.reason, retryAfterMs: problem.retryAfterMs };
 
   if (code === "already_done") {
     return new AlreadyDoneError(detail);
@@ -170,15 +190,16 @@ export function decodeError(status: number, body: string): Error {
       detail,
       reason,
       holder ? { owner: holder.owner, token: holder.fencingToken } : undefined,
+      options,
     );
   }
   if (status === 410) {
-    return new LostError(detail, problem.reason ?? code);
+    return new LostError(detail, problem.reason ?? code, options);
   }
   if (status === 408 || status === 429 || status >= 500) {
-    return new UnavailableError(detail, code);
+    return new UnavailableError(detail, code, options);
   }
-  return new InvalidError(detail, code, problem.field, problem.maxMs);
+  return new InvalidError(detail, code, problem.field, problem.maxMs, options);
 }
 
 interface Problem {
@@ -187,6 +208,7 @@ interface Problem {
   field?: string;
   maxMs?: number;
   reason?: string;
+  retryAfterMs?: number;
   holder?: { owner: string; fencingToken?: number } | null;
 }
 
