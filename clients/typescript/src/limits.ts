@@ -9,7 +9,7 @@ const MAX_KEYS = 64;
 const MAX_PERMITS = 64;
 const MAX_OCCURRENCE_BYTES = 128;
 const MIN_TTL_MS = 100;
-const MAX_KEEP_MS = 400 * 86_400_000;
+export const MAX_KEEP_MS = 400 * 86_400_000;
 const MAX_KEEP_WITHOUT_OCCURRENCE_MS = 30 * 86_400_000;
 
 /** Refuses what every sidecar refuses, so that an application's tests find it. */

@@ -14,6 +14,7 @@ import { takeBackgroundRun, watchBackgroundRuns } from "./background-runs.js";
 import type { Client, OnceResult } from "./client.js";
 import { HeldError, InvalidError } from "./errors.js";
 import type { Lease, Work } from "./lease.js";
+import { MAX_KEEP_MS } from "./limits.js";
 import type { LeaseOptions, OnceOptions } from "./options.js";
 import { MAX_TIMER_MS } from "./time.js";
 
@@ -24,6 +25,9 @@ const MIN_DEFAULT_TTL_MS = 5000;
 
 /** node-cron's key of a run is the task's name, a colon, and the scheduled time. */
 const RUN_KEY = /^(.+):(\d{4}-\d\d-\d\dT[\d:.]+Z)$/s;
+
+/** The options of every run. */
+export type CoordinatorOptions = LeaseOptions & Pick<OnceOptions, "keepMs">;
 
 /** A run whose task node-cron has been told to start. */
 interface Run {
@@ -36,7 +40,7 @@ interface Run {
  * A `RunCoordinator` for node-cron 4.6 and later.
  *
  * Each run is a `once` call, with the key `cron/NAME` and the scheduled time as its occurrence. A
- * replica whose clock is behind therefore finds the run done, unless 64 later ones have succeeded.
+ * replica whose clock is behind therefore finds the run done, unless 256 later ones have succeeded.
  *
  * Runs of one task do not overlap. A replica waits for the key for the task's `distributedLease`,
  * and then skips its run. If the runner dies during that wait, the replica takes over. A task that
@@ -46,16 +50,18 @@ interface Run {
  * `lease.maxHold` limits it. If the process of a background task dies, the run ends without a mark.
  *
  * The default `ttlMs` is one minute, or less if `maxHoldMs` or the policy's `lease.maxTtl` is less.
+ * The default `keepMs` is 400 days.
  */
 export class PawlCoordinator {
   readonly #client: Client;
-  readonly #options: LeaseOptions;
+  readonly #options: CoordinatorOptions;
   readonly #runs = new Map<string, Run>();
 
   /** The options apply to every run. Abort their `signal` at shutdown, to end the waits. */
-  constructor(client: Client, options: LeaseOptions = {}) {
+  constructor(client: Client, options: CoordinatorOptions = {}) {
     this.#client = client;
-    this.#options = options;
+    // Without `keepMs`, the sidecar would refuse a task of every second as a burst.
+    this.#options = { ...options, keepMs: options.keepMs ?? MAX_KEEP_MS };
     watchBackgroundRuns();
   }
 

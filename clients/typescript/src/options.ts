@@ -86,9 +86,16 @@ export interface LockOptions extends ModeOptions {
 
 /** The options of `once`, which needs `occurrence`, `keepMs` or both. */
 export interface OnceOptions extends LeaseOptions {
-  /** The name of the run, such as its scheduled time. It must be the same in every replica. */
+  /**
+   * The name of the run, such as its scheduled time. It must be the same in every replica. A
+   * key remembers only its last 256 occurrences, so a tenant or a message belongs in the key.
+   */
   occurrence?: string | Date | undefined;
-  /** How long a successful run counts as done. Default with an occurrence: 400 days. */
+  /**
+   * How long a successful run counts as done, while it is among the last 256 occurrences of its
+   * key. With an occurrence, it is at most 400 days, and the default is a century, so set it if
+   * your keys are ever new. Without one, it is required, and at most 30 days.
+   */
   keepMs?: number | undefined;
   /** How long to wait for another caller's run. Default: `Infinity`. */
   waitMs?: number | undefined;

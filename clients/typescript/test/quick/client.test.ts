@@ -120,6 +120,26 @@ test("a Date names the same occurrence as in other languages", async () => {
   assert.deepEqual(await run("2027-01-31T03:00:00Z"), { ran: false });
 });
 
+test("a burst is refused for 15 minutes, and a run lasts a century", async (t) => {
+  const { locks } = setUp();
+  let elapsedMs = 0;
+  t.mock.method(performance, "now", () => elapsedMs);
+  const run = (number: number) => locks.once("k", () => {}, { occurrence: `${number}` });
+
+  for (let number = 0; number < 256; number++) {
+    await run(number);
+    elapsedMs += 1000;
+  }
+  await assert.rejects(run(256), { code: "too_many_occurrences", retryAfterMs: 900_000 - 256_000 });
+
+  elapsedMs = 900_000;
+  assert.equal((await run(256)).ran, true);
+  for (const ran of [false, true]) {
+    elapsedMs += 99 * 365 * 86_400_000;
+    assert.equal((await run(256)).ran, ran);
+  }
+});
+
 test("once does not report success if its work has released the lease", async () => {
   const run = setUp().locks.once("k", (lease) => lease.release(), { keepMs: 1000 });
   await assert.rejects(run, { name: "LostError", reason: "released" });

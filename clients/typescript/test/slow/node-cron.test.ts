@@ -213,6 +213,29 @@ for (const [limit, spec, options, ttlMs] of [
   });
 }
 
+test("a task of every second is never refused", async () => {
+  const { first } = setUp();
+
+  for (let second = 0; second < 300; second++) {
+    const run = `poll:${new Date(+DATE + 1000 * second).toISOString()}`;
+    assert.equal(await first.shouldRun(run, 0), true);
+    await first.onComplete(run);
+  }
+});
+
+test("a run counts as done for 400 days, or for the user's keepMs", async (t) => {
+  const locks = new Client({ sidecar: new MemorySidecar() });
+  const calls = t.mock.method(locks, "once");
+
+  for (const options of [{}, { keepMs: undefined }, { keepMs: 5000 }]) {
+    const coordinator = new PawlCoordinator(locks, options);
+    await coordinator.shouldRun(RUN, 0);
+    await coordinator.onComplete(RUN);
+  }
+  const keeps = calls.mock.calls.map((call) => call.arguments[2]?.keepMs);
+  assert.deepEqual(keeps, [400 * 86_400_000, 400 * 86_400_000, 5000]);
+});
+
 test("a ttl that the user has set is not lowered", async (t) => {
   const client = new Client({ url: (await startSidecar(t)).url });
   const run = new PawlCoordinator(client, { ttlMs: 120_000 }).shouldRun(RUN, 0);
