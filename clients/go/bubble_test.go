@@ -2,7 +2,6 @@ package pawl_test
 
 import (
 	"cmp"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -32,16 +31,12 @@ func startSidecar(t *testing.T) string {
 	must(t, sidecar.Start())
 	t.Cleanup(func() { sidecar.Wait() })
 
-	for start := time.Now(); ; time.Sleep(20 * time.Millisecond) {
-		conn, err := net.Dial("unix", socket)
-		if err == nil {
-			conn.Close()
-			return "unix:" + socket
-		}
-		if time.Since(start) > 30*time.Second {
-			t.Fatal(err)
-		}
-	}
+	// A retry would hang in a bubble, whose clock stands still while a connection is open.
+	url := "unix:" + socket
+	locks, err := pawl.NewClient(pawl.WithURL(url), pawl.WithRetryFor(30*time.Second))
+	must(t, err)
+	must(t, locks.WithLock(t.Context(), "ready", succeed))
+	return url
 }
 
 // This follows the README. A connection belongs to the bubble that has opened it.

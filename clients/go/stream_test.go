@@ -60,7 +60,7 @@ func TestLossThatArrivesWithTheGrantStartsNoWork(t *testing.T) {
 }
 
 // An expiredStream tells only the release why no renewal came.
-type expiredStream struct{ stream }
+type expiredStream struct{}
 
 func (expiredStream) follow(observer) {}
 func (expiredStream) catchUp()        {}
