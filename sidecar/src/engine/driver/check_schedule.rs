@@ -88,7 +88,10 @@ impl CheckSchedule {
     /// Updates the backoff of the requests.
     fn delay_requests(&mut self, now: Instant, check: FinishedCheck, has_changed: bool) {
         let is_needless = check.was_requested && !has_changed;
-        let has_gone_quiet = !check.was_requested && self.requests_allowed_at <= now;
+        // A request that is allowed only just before a due check has had no chance.
+        let started_at = now.saturating_sub(check.duration);
+        let unrequested_for = started_at.saturating_since(self.requests_allowed_at);
+        let has_gone_quiet = !check.was_requested && unrequested_for >= MIN_BACKOFF;
         if has_changed || has_gone_quiet {
             self.needless_checks = 0;
             self.requests_allowed_at = now;
