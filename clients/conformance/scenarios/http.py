@@ -35,7 +35,8 @@ def refusal(*headers: bytes, version: bytes = b"1.1", body: bytes = REFUSAL) -> 
     return b"\r\n".join([b"HTTP/%s 423 Locked" % version, *headers, b"", body])
 
 
-UNSOLICITED_GRANT = STREAM_HEAD + chunk("granted", grant(ttl=86_400))
+# Go's net/http logs an unsolicited response, so this id must not look like a real one.
+UNSOLICITED_GRANT = STREAM_HEAD + chunk("granted", {**grant(ttl=86_400), "leaseId": "unsolicited"})
 # The responses after which a connection cannot serve another request.
 LAST_RESPONSES = {
     "close_in_a_list": refusal(b"Connection: x-hop, Close", REFUSAL_LENGTH),
