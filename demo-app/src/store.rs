@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 use crate::clock;
 
 mod error;
+mod monitoring;
 pub(crate) mod pool;
 pub(crate) mod postgres;
 mod results;
@@ -26,12 +27,16 @@ mod statements;
 mod transaction;
 
 pub use error::StoreError;
+pub use monitoring::MonitoringStore;
 use pool::{ConnectionPool, DatabaseDriver};
-pub use results::{AccountSums, DeductionSums, MIXED_LOCKS, ModeResult, StoreSummary};
+pub use results::{
+    AccountSums, DeductionSums, HISTORY_MS, MIXED_LOCKS, ModeResult, RecentLoss, StoreSummary,
+};
 pub use rows::{
     Account, AccountTotals, DEFAULT_AMOUNT, DEFAULT_BALANCE, DEFAULT_USER_ID, FencingToken, Order,
     RowId, RowSnapshot,
 };
+use sqlite::SqliteDriver;
 pub use transaction::{RowChanges, Transaction, WriteContext};
 
 /// How long a statement may wait for a connection or for another transaction.
@@ -51,6 +56,8 @@ pub struct StoreOptions {
 
 /// An open store. Its methods are cancel safe: an unfinished transaction is rolled back.
 pub struct BankStore {
+    /// The replicas' reports and the timeline's samples.
+    pub monitoring: MonitoringStore,
     readers: ConnectionPool,
     writers: ConnectionPool,
 }
@@ -60,25 +67,31 @@ impl BankStore {
     /// tables.
     pub async fn open(url: &str, options: &StoreOptions) -> Result<Self, StoreError> {
         let path = url.strip_prefix("sqlite:").unwrap_or(url);
-        let database: Arc<dyn DatabaseDriver> = match url.split_once("://") {
-            Some(("postgres" | "postgresql", _)) => {
-                Arc::new(postgres::PostgresDriver::new(url, options)?)
-            }
-            None if !path.is_empty() => Arc::new(sqlite::SqliteDriver(path.into())),
-            _ => return Err(StoreError::InvalidUrl),
-        };
-        let store = Self {
-            readers: ConnectionPool::new(database.clone(), READER_POOL_SIZE),
-            writers: ConnectionPool::new(database.clone(), database.dialect().writer_pool_size),
-        };
+        let (database, monitoring): (Arc<dyn DatabaseDriver>, Arc<dyn DatabaseDriver>) =
+            match url.split_once("://") {
+                Some(("postgres" | "postgresql", _)) => {
+                    let server = Arc::new(postgres::PostgresDriver::new(url, options)?);
+                    (server.clone(), server)
+                }
+                None if !path.is_empty() => (
+                    Arc::new(SqliteDriver::Accounts(path.into())),
+                    Arc::new(SqliteDriver::Monitoring(path.into())),
+                ),
+                _ => return Err(StoreError::InvalidUrl),
+            };
 
-        let connection = store.writers.acquire().await?;
-        for batch in database.setup_batches(statements::CREATE_TABLES) {
-            connection.execute_batch(&batch).await?;
-        }
-        connection.return_to_pool();
+        let writers = ConnectionPool::new(database.clone(), database.dialect().writer_pool_size);
+        writers.set_up(statements::CREATE_TABLES).await?;
+        let monitoring = ConnectionPool::new(monitoring, 1);
+        monitoring
+            .set_up(statements::CREATE_MONITORING_TABLES)
+            .await?;
 
-        Ok(store)
+        Ok(Self {
+            monitoring: MonitoringStore(monitoring),
+            readers: ConnectionPool::new(database, READER_POOL_SIZE),
+            writers,
+        })
     }
 
     /// Opens an account with the given balance, or resets an existing one. A reset does not lower
@@ -165,80 +178,13 @@ impl BankStore {
         Ok(sums.pop().unwrap_or_default())
     }
 
-    /// Returns up to `limit` accounts, the sums over the others, and the lock modes' results.
+    /// Returns up to `limit` accounts, the sums over the others, the lock modes' results and the
+    /// recent losses.
     pub async fn summary(&self, limit: usize) -> Result<StoreSummary, StoreError> {
         let connection = self.readers.acquire().await?;
         let summary = StoreSummary::read(&connection, limit).await?;
         connection.return_to_pool();
         Ok(summary)
-    }
-
-    /// Stores a replica's report for the other replicas to read, and deletes reports that are more
-    /// than a minute old.
-    pub async fn publish_report(&self, replica: &str, report: &Value) -> Result<(), StoreError> {
-        let now = clock::wall_ms();
-        let sql = "DELETE FROM replicas WHERE seen_at < $1";
-        self.write(sql, json!([now - 60_000])).await?;
-
-        let values = json!([replica, now, report.to_string()]);
-        self.write(statements::UPSERT_REPORT, values)
-            .await
-            .map(drop)
-    }
-
-    /// Deletes a replica's report.
-    pub async fn delete_report(&self, replica: &str) -> Result<(), StoreError> {
-        let sql = "DELETE FROM replicas WHERE name = $1";
-        self.write(sql, json!([replica])).await.map(drop)
-    }
-
-    /// Returns the reports that are at most `max_age_ms` old, sorted by replica name.
-    pub async fn reports(&self, max_age_ms: i64) -> Result<Vec<Value>, StoreError> {
-        let sql = "SELECT report FROM replicas WHERE seen_at >= $1 ORDER BY name LIMIT 200";
-        let rows: Vec<Value> = self
-            .select(sql, json!([clock::wall_ms() - max_age_ms]))
-            .await?;
-        let report = |row: &Value| serde_json::from_str(row["report"].as_str()?).ok();
-        Ok(rows.iter().filter_map(report).collect())
-    }
-
-    /// Adds a sample to the timeline unless it has one for the second of `at_ms`, and deletes the
-    /// samples that are more than `max_age_ms` older.
-    pub async fn add_sample(
-        &self,
-        at_ms: i64,
-        sample: &Value,
-        max_age_ms: i64,
-    ) -> Result<(), StoreError> {
-        let start_of_second = at_ms - at_ms % 1000;
-        let sql = "DELETE FROM timeline WHERE at < $1";
-        self.write(sql, json!([start_of_second - max_age_ms]))
-            .await?;
-
-        self.insert_sample(start_of_second, sample).await
-    }
-
-    /// Adds a sample to the timeline unless it has one for the millisecond `at_ms`.
-    pub async fn insert_sample(&self, at_ms: i64, sample: &Value) -> Result<(), StoreError> {
-        let sql = "INSERT INTO timeline (at, sample) VALUES ($1, $2) ON CONFLICT (at) DO NOTHING";
-        let values = json!([at_ms, sample.to_string()]);
-        self.write(sql, values).await.map(drop)
-    }
-
-    /// Returns the samples of the timeline, oldest first.
-    pub async fn samples(&self) -> Result<Vec<Value>, StoreError> {
-        let sql = "SELECT sample FROM timeline ORDER BY at";
-        let rows: Vec<Value> = self.select(sql, json!([])).await?;
-        let sample = |row: &Value| serde_json::from_str(row["sample"].as_str()?).ok();
-        Ok(rows.iter().filter_map(sample).collect())
-    }
-
-    /// Returns the lock modes of the deductions since the newest sample, or the start of its
-    /// second.
-    pub async fn modes_since_last_sample(&self) -> Result<Vec<Value>, StoreError> {
-        let sql = "SELECT DISTINCT mode FROM ledger WHERE at >= (SELECT MAX(at) FROM timeline)";
-        let rows: Vec<Value> = self.select(sql, json!([])).await?;
-        Ok(rows.iter().map(|row| row["mode"].clone()).collect())
     }
 
     /// Runs a read-only statement. `values` is an array of the values for `$1`, `$2`, and so on.

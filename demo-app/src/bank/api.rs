@@ -12,7 +12,7 @@ use super::execute::WriteReceipt;
 use super::extract::{JsonBody, Name, NewStatus, Units};
 use super::operation::{BankOperation, COMPLETED, CallerHeaders, PAID};
 use super::response::{JsonLine, JsonResult};
-use super::{Bank, BankRole, metrics, overview, problem::BankError, report, timeline};
+use super::{Bank, BankRole, metrics, overview, problem::BankError, report};
 use crate::store::{Account, DEFAULT_AMOUNT, DEFAULT_BALANCE, DEFAULT_USER_ID, Order, RowId};
 
 type BankState = State<Arc<Bank>>;
@@ -175,7 +175,7 @@ pub(super) async fn overview(bank: BankState) -> JsonResult {
 }
 
 pub(super) async fn timeline(bank: BankState) -> JsonResult {
-    Ok(JsonLine(timeline::history(&bank).await?))
+    Ok(JsonLine(overview::build(&bank).await?["timeline"].take()))
 }
 
 pub(super) async fn liveness() -> JsonLine<Value> {

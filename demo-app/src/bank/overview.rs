@@ -1,4 +1,5 @@
-//! The response of `/api/overview`: everything on the live page except for the timeline.
+//! The response of `/api/overview`: everything on the live page. Its figures come from one
+//! snapshot of the store, so that the tiles, the bars and the table agree.
 
 use std::collections::BTreeMap;
 
@@ -6,22 +7,17 @@ use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::report::{MAX_DISPLAYED, MAX_REPORT_AGE_MS};
-use super::{Bank, BankRole, api, mode::LockMode};
+use super::{Bank, BankRole, api, mode::LockMode, timeline};
 use crate::clock;
-use crate::store::{
-    AccountSums, AccountTotals, DeductionSums, MIXED_LOCKS, ModeResult, StoreError, StoreSummary,
-};
+use crate::store::{AccountSums, DeductionSums, MIXED_LOCKS, ModeResult, StoreError, StoreSummary};
 
-/// Returns the results of the lock modes, the newest accounts, the replicas and their locks.
+/// Returns the results of the lock modes, the timeline, the newest accounts, the replicas and
+/// their locks.
 pub(super) async fn build(bank: &Bank) -> Result<Value, StoreError> {
     let summary = bank.store.summary(MAX_DISPLAYED).await?;
-    let totals = AccountTotals {
-        balance: summary.all.balance,
-        expected: summary.all.expected,
-        lost_updates: sum_modes(&summary.modes).lost_updates,
-    };
+    let mut replicas = bank.store.monitoring.reports(MAX_REPORT_AGE_MS).await?;
+    let timeline = timeline::history(bank, &summary, &replicas).await?;
 
-    let mut replicas = bank.store.reports(MAX_REPORT_AGE_MS).await?;
     for report in &mut replicas {
         if let Ok(mode) = LockMode::deserialize(&report["mode"]) {
             report["label"] = mode.label_on(report["locks"]["backend"].as_str()).into();
@@ -40,7 +36,8 @@ pub(super) async fn build(bank: &Bank) -> Result<Value, StoreError> {
         "results": list_results(&summary.modes),
         "accounts": summary.newest.iter().map(api::account_json).collect::<Value>(),
         "accountSums": list_account_sums(&summary),
-        "totals": totals,
+        "totals": summary.account_totals(),
+        "timeline": timeline,
         "locks": merge_locks(&replicas),
         "replicas": replicas,
     }))
@@ -69,20 +66,11 @@ fn list_results(results: &[ModeResult]) -> Vec<Value> {
         .collect()
 }
 
-fn sum_modes(results: &[ModeResult]) -> DeductionSums {
-    let add = |total: DeductionSums, result: &ModeResult| DeductionSums {
-        deductions: total.deductions + result.sums.deductions,
-        lost_updates: total.lost_updates + result.sums.lost_updates,
-        lost_amount: total.lost_amount + result.sums.lost_amount,
-    };
-    results.iter().fold(DeductionSums::default(), add)
-}
-
 /// Returns the last rows of the table of accounts: what the listed accounts lack of the total, and
 /// the total, which is that of the modes' results.
 fn list_account_sums(summary: &StoreSummary) -> Vec<Value> {
     let StoreSummary { older, all, .. } = summary;
-    let total = sum_modes(&summary.modes);
+    let total = summary.total();
     let before_resets = DeductionSums {
         deductions: total.deductions - all.sums.deductions,
         lost_updates: total.lost_updates - all.sums.lost_updates,

@@ -28,6 +28,7 @@ pub(super) async fn publish_loop(bank: &Bank, stop: &CancellationToken) {
     while !stop.is_cancelled() {
         if let Err(error) = bank
             .store
+            .monitoring
             .publish_report(&bank.replica, &build_report(bank).await)
             .await
         {
@@ -41,7 +42,7 @@ pub(super) async fn publish_loop(bank: &Bank, stop: &CancellationToken) {
             .await;
     }
 
-    if let Err(error) = bank.store.delete_report(&bank.replica).await {
+    if let Err(error) = bank.store.monitoring.delete_report(&bank.replica).await {
         tracing::warn!(%error, "failed to delete the replica's report; it remains until it expires");
     }
 }

@@ -30,8 +30,8 @@ pub(crate) struct SqlDialect {
 pub(crate) trait DatabaseDriver: Send + Sync {
     fn dialect(&self) -> SqlDialect;
 
-    /// Returns the SQL batches that run the statements in `create_tables` under a lock, so that
-    /// replicas that start together do not conflict.
+    /// Returns the SQL batches that run the statements in `create_tables`, such that replicas that
+    /// start together do not conflict.
     fn setup_batches(&self, create_tables: &str) -> Vec<String>;
 
     async fn connect(&self) -> Result<Box<dyn DatabaseConnection>, StoreError>;
@@ -92,6 +92,16 @@ impl ConnectionPool {
             pool: self,
             _permit: permit,
         })
+    }
+
+    /// Runs the statements that create missing tables. Other replicas may do so at the same time.
+    pub(crate) async fn set_up(&self, create_tables: &str) -> Result<(), StoreError> {
+        let connection = self.acquire().await?;
+        for batch in self.database.setup_batches(create_tables) {
+            connection.execute_batch(&batch).await?;
+        }
+        connection.return_to_pool();
+        Ok(())
     }
 
     /// Runs one statement in its own transaction.

@@ -1,4 +1,4 @@
-//! What each lock mode has lost, and the summary that the live page shows.
+//! What each lock mode has lost and when, and the summary that the live page shows.
 //!
 //! A deduction that overwrites other deductions records the loss in its own transaction, so the
 //! figures are exact however the modes overlap in time. They outlive a reset of the account.
@@ -6,8 +6,12 @@
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use super::{Account, StoreError, pool::PooledConnection, statements};
+use super::{Account, AccountTotals, StoreError, pool::PooledConnection, statements};
 use crate::bank::mode::LockMode;
+use crate::clock;
+
+/// The time that the timeline covers. It is a whole number of seconds.
+pub const HISTORY_MS: i64 = 10 * 60 * 1000;
 
 /// Takes the place of a mode if two kinds of lock were in use, which do not exclude each other.
 pub const MIXED_LOCKS: &str = "mixed";
@@ -32,6 +36,15 @@ pub struct ModeResult {
     /// The sums over all accounts, including the time before a reset.
     #[serde(flatten)]
     pub sums: DeductionSums,
+}
+
+/// The updates that all accounts lost in one second of the wall clock.
+#[derive(Debug, Deserialize)]
+pub struct RecentLoss {
+    /// The time of the last write in that second that changed the count.
+    pub at_ms: i64,
+    /// Negative if the writes restored more updates than they overwrote.
+    pub lost_updates: f64,
 }
 
 /// Sums over some accounts, each since its last reset.
@@ -59,6 +72,8 @@ pub struct StoreSummary {
     pub all: AccountSums,
     /// The result of each mode that has one.
     pub modes: Vec<ModeResult>,
+    /// The losses within [`HISTORY_MS`], oldest first.
+    pub recent_losses: Vec<RecentLoss>,
 }
 
 impl StoreSummary {
@@ -76,15 +91,37 @@ impl StoreSummary {
         connection.execute_batch(begin).await?;
         let newest = connection.query(statements::SELECT_NEWEST_ACCOUNTS, json!([limit]));
         let modes = connection.query(statements::SUM_MODE_RESULTS, json!([]));
+        let since_ms = (clock::wall_ms() / 1000 + 1) * 1000 - HISTORY_MS;
+        let recent_losses = connection.query(statements::SUM_RECENT_LOSSES, json!([since_ms]));
         let summary = Self {
             newest: newest.await?,
             older: sum_accounts(limit).await?,
             all: sum_accounts(0).await?,
             modes: modes.await?,
+            recent_losses: recent_losses.await?,
         };
         connection.execute_batch("COMMIT").await?;
 
         Ok(summary)
+    }
+
+    /// Returns the sums over all modes, which include the time before a reset.
+    pub fn total(&self) -> DeductionSums {
+        let add = |total: DeductionSums, result: &ModeResult| DeductionSums {
+            deductions: total.deductions + result.sums.deductions,
+            lost_updates: total.lost_updates + result.sums.lost_updates,
+            lost_amount: total.lost_amount + result.sums.lost_amount,
+        };
+        self.modes.iter().fold(DeductionSums::default(), add)
+    }
+
+    /// Returns the figures of a sample of the timeline.
+    pub fn account_totals(&self) -> AccountTotals {
+        AccountTotals {
+            balance: self.all.balance,
+            expected: self.all.expected,
+            lost_updates: self.total().lost_updates,
+        }
     }
 }
 
@@ -115,6 +152,11 @@ pub(super) async fn record_deduction(
     let lost_amount = read.balance.saturating_sub(replaced.balance);
     let values = json!([user_id, cause_of_loss(&modes), lost_updates, lost_amount]);
     let counted = connection.query::<Value>(statements::COUNT_LOSS, values);
+    counted.await?;
+
+    let now = clock::wall_ms();
+    let values = json!([user_id, now % HISTORY_MS / 1000, now, lost_updates]);
+    let counted = connection.query::<Value>(statements::COUNT_RECENT_LOSS, values);
     counted.await.map(drop)
 }
 

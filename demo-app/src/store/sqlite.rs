@@ -1,7 +1,7 @@
 //! The driver for a SQLite file that several replicas on one machine share. Statements run on
 //! tokio's blocking threads.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -14,8 +14,14 @@ use serde_json::Value;
 use super::pool::{DatabaseConnection, DatabaseDriver, SqlDialect};
 use super::{BUSY_TIMEOUT, StoreError};
 
-/// Connects to the SQLite database at this path.
-pub(super) struct SqliteDriver(pub(super) PathBuf);
+/// Connects to one of the two files of the store whose accounts are at the given path.
+#[derive(Clone)]
+pub(super) enum SqliteDriver {
+    /// The file at that path.
+    Accounts(PathBuf),
+    /// The file `PATH-monitoring`. Its connections can also read the accounts' tables.
+    Monitoring(PathBuf),
+}
 
 struct SqliteConnection(Arc<Mutex<rusqlite::Connection>>);
 
@@ -34,27 +40,18 @@ impl DatabaseDriver for SqliteDriver {
     }
 
     fn setup_batches(&self, create_tables: &str) -> Vec<String> {
-        vec![format!("BEGIN IMMEDIATE; {create_tables}; COMMIT")]
+        match self {
+            Self::Accounts(_) => vec![format!("BEGIN IMMEDIATE; {create_tables}; COMMIT")],
+            // `BEGIN IMMEDIATE` would lock the attached file too.
+            Self::Monitoring(_) => vec![create_tables.to_owned()],
+        }
     }
 
     async fn connect(&self) -> Result<Box<dyn DatabaseConnection>, StoreError> {
-        let path = self.0.clone();
-        let connection = run_blocking(move || {
-            let mut connection = rusqlite::Connection::open(path)?;
-            connection.busy_handler(Some(wait_while_busy))?;
-
-            // With these settings, a power failure may lose the latest commits, but a process crash
-            // does not. That is good enough for a demo.
-            let settings = "PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL";
-            // Switching to WAL needs exclusive access to the file, and SQLite does not call the
-            // busy handler for it, so retry here.
-            let mut tries = 0;
-            loop {
-                match connection.execute_batch(settings).map_err(StoreError::from) {
-                    Err(StoreError::Busy) if wait_while_busy(tries) => tries += 1,
-                    result => return result.map(|()| connection),
-                }
-            }
+        let driver = self.clone();
+        let connection = run_blocking(move || match driver {
+            Self::Accounts(path) => open_file(&path),
+            Self::Monitoring(path) => open_monitoring_file(&path),
         });
 
         Ok(Box::new(SqliteConnection(Arc::new(
@@ -93,6 +90,37 @@ impl DatabaseConnection for SqliteConnection {
     fn is_closed(&self) -> bool {
         false
     }
+}
+
+fn open_file(path: &Path) -> Result<rusqlite::Connection, StoreError> {
+    let mut connection = rusqlite::Connection::open(path)?;
+    connection.busy_handler(Some(wait_while_busy))?;
+
+    // With these settings, a power failure may lose the latest commits, but a process crash does
+    // not. That is good enough for a demo.
+    let settings = "PRAGMA journal_mode = WAL; PRAGMA synchronous = NORMAL";
+    // Switching to WAL needs exclusive access to the file, and SQLite does not call the busy
+    // handler for it, so retry here.
+    let mut tries = 0;
+    loop {
+        match connection.execute_batch(settings).map_err(StoreError::from) {
+            Err(StoreError::Busy) if wait_while_busy(tries) => tries += 1,
+            result => return result.map(|()| connection),
+        }
+    }
+}
+
+/// Opens the monitoring file, and attaches the accounts' file. SQLite looks for a table in that
+/// order, and a statement locks only the file that it writes.
+fn open_monitoring_file(accounts: &Path) -> Result<rusqlite::Connection, StoreError> {
+    // SQLite resolves symbolic links, so replicas that share one file also share the other.
+    let accounts = open_file(accounts)?;
+    let path = accounts.path().filter(|path| !path.is_empty());
+    let path = path.ok_or(StoreError::InvalidUrl)?;
+
+    let connection = open_file(Path::new(&format!("{path}-monitoring")))?;
+    connection.execute("ATTACH DATABASE ?1 AS bank", [path])?;
+    Ok(connection)
 }
 
 /// Converts a row to a JSON object with one field per column.

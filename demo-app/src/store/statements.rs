@@ -16,14 +16,21 @@ CREATE INDEX IF NOT EXISTS ledger_by_time ON ledger (at);
 CREATE TABLE IF NOT EXISTS orders (
     id TEXT PRIMARY KEY, amount BIGINT NOT NULL, status TEXT NOT NULL, version BIGINT NOT NULL DEFAULT 1,
     last_token BIGINT NOT NULL DEFAULT 0, caller_token BIGINT NOT NULL DEFAULT 0, user_id TEXT NOT NULL);
-CREATE TABLE IF NOT EXISTS replicas (name TEXT PRIMARY KEY, seen_at BIGINT NOT NULL, report TEXT NOT NULL);
-CREATE TABLE IF NOT EXISTS timeline (at BIGINT PRIMARY KEY, sample TEXT NOT NULL);
+CREATE TABLE IF NOT EXISTS recent_losses (
+    user_id TEXT NOT NULL, slot BIGINT NOT NULL, at BIGINT NOT NULL, lost_updates BIGINT NOT NULL, PRIMARY KEY (user_id, slot));
 CREATE TABLE IF NOT EXISTS mode_results (
     user_id TEXT NOT NULL, mode TEXT NOT NULL, deductions BIGINT NOT NULL DEFAULT 0, lost_updates BIGINT NOT NULL DEFAULT 0,
     lost_amount FLOAT NOT NULL DEFAULT 0, last_version BIGINT NOT NULL DEFAULT 0, PRIMARY KEY (user_id, mode));
 INSERT INTO mode_results (user_id, mode, deductions, lost_updates, lost_amount)
 SELECT user_id, 'unknown', applied, lost_before + applied - reflected, balance - (initial - deducted) FROM accounts AS a
 WHERE applied + lost_before > 0 AND NOT EXISTS (SELECT 1 FROM mode_results AS r WHERE r.user_id = a.user_id)";
+
+/// Creates the missing tables of [`super::MonitoringStore`]. Samples without accounts are deleted,
+/// because a SQLite store's monitoring file remains if a user deletes only the other one.
+pub(super) const CREATE_MONITORING_TABLES: &str = "
+CREATE TABLE IF NOT EXISTS replicas (name TEXT PRIMARY KEY, seen_at BIGINT NOT NULL, report TEXT NOT NULL);
+CREATE TABLE IF NOT EXISTS timeline (at BIGINT PRIMARY KEY, sample TEXT NOT NULL);
+DELETE FROM timeline WHERE NOT EXISTS (SELECT 1 FROM accounts)";
 
 pub(super) const ADD_ACCOUNT: &str = "
 INSERT INTO accounts (user_id, initial, balance, opened_at) VALUES ($1, $2, $2, $3) ON CONFLICT (user_id) DO NOTHING";
@@ -91,6 +98,17 @@ pub(super) const COUNT_LOSS: &str = "
 INSERT INTO mode_results AS r (user_id, mode, lost_updates, lost_amount) VALUES ($1, $2, $3, CAST($4 AS BIGINT))
 ON CONFLICT (user_id, mode) DO UPDATE
 SET lost_updates = r.lost_updates + excluded.lost_updates, lost_amount = r.lost_amount + excluded.lost_amount";
+
+/// An account's rows are a ring buffer with one slot per second, so they need no cleanup. `at` is
+/// the time of the slot's latest write.
+pub(super) const COUNT_RECENT_LOSS: &str = "
+INSERT INTO recent_losses AS r (user_id, slot, at, lost_updates) VALUES ($1, $2, $3, $4)
+ON CONFLICT (user_id, slot) DO UPDATE SET at = excluded.at,
+    lost_updates = excluded.lost_updates + CASE WHEN r.at / 1000 = excluded.at / 1000 THEN r.lost_updates ELSE 0 END";
+
+pub(super) const SUM_RECENT_LOSSES: &str = "
+SELECT MAX(at) AS at_ms, SUM(CAST(lost_updates AS FLOAT)) AS lost_updates FROM recent_losses
+WHERE at >= $1 GROUP BY at / 1000 ORDER BY at_ms";
 
 pub(super) const SUM_MODE_RESULTS: &str = "
 SELECT mode, SUM(CAST(deductions AS FLOAT)) AS deductions, SUM(CAST(lost_updates AS FLOAT)) AS lost_updates,

@@ -148,7 +148,7 @@ async fn the_timeline_has_a_loss_from_right_before_a_shutdown() {
     let store = open_store(&path, None).await.unwrap();
     store.open_account("ann", 1000).await.unwrap();
     let mut bank = BankProcess::start(&path, &["--lock-mode", "none"]).await;
-    let has_sample = async || !store.samples().await.unwrap().is_empty();
+    let has_sample = async || !store.monitoring.samples().await.unwrap().is_empty();
     wait_for("a sample was just recorded")
         .within(TIMEOUT)
         .until(has_sample)
@@ -158,7 +158,48 @@ async fn the_timeline_has_a_loss_from_right_before_a_shutdown() {
     bank.process.signal(Signal::TERM);
     bank.process.wait().await;
 
-    let last = store.samples().await.unwrap().pop().unwrap();
+    let last = store.monitoring.samples().await.unwrap().pop().unwrap();
     assert_eq!(last["totals"]["lostUpdates"], 1.0);
     assert_eq!(last["modes"], json!(["none"]));
+}
+
+#[tokio::test]
+async fn the_bars_and_the_earlier_losses_add_up_to_the_total() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = sqlite_store(dir.path());
+    let store = open_store(&path, None).await.unwrap();
+    store.open_account("ann", 1000).await.unwrap();
+
+    // No replica is running, so neither loss has a sample. The first is an hour old.
+    overlap(&store, "ann", &["none", "none"]).await;
+    let database = rusqlite::Connection::open(&path).unwrap();
+    let backdate = "UPDATE recent_losses SET at = at - 3600000";
+    database.execute_batch(backdate).unwrap();
+    overlap(&store, "ann", &["none", "none", "none"]).await;
+
+    let bank = BankProcess::start(&path, &[]).await;
+    let (_, timeline) = bank.get("/api/timeline").await;
+
+    let bars = timeline["losses"].as_array().unwrap().iter();
+    let drawn: f64 = bars.map(|bar| bar["lostUpdates"].as_f64().unwrap()).sum();
+    assert_eq!(
+        json!([timeline["earlierLostUpdates"], drawn]),
+        json!([1.0, 2.0])
+    );
+}
+
+#[tokio::test]
+async fn the_timeline_starts_over_only_if_the_accounts_file_was_deleted() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = sqlite_store(dir.path());
+    let reopen = async || open_store(&path, None).await.unwrap().monitoring;
+
+    let store = open_store(&path, None).await.unwrap();
+    store.open_account("ann", 1000).await.unwrap();
+    store.monitoring.insert_sample(1, &json!(1)).await.unwrap();
+    drop(store);
+    assert_eq!(reopen().await.samples().await.unwrap(), [1]);
+
+    std::fs::remove_file(&path).unwrap();
+    assert!(reopen().await.samples().await.unwrap().is_empty());
 }

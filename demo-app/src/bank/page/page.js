@@ -1,10 +1,10 @@
-// Fetches the overview of all replicas and the timeline from this replica every second, and
-// displays them. Data is inserted as text, never as HTML.
-import { clockTime, drawTimeline, number, phaseClasses } from "/timeline.js";
+// Fetches the overview of all replicas from this replica every second, and displays it.
+// Data is inserted as text, never as HTML.
+import { clockTime, drawTimeline, number, phaseClasses, phaseElement, sinceLargeDeposit } from "/timeline.js";
 
 const $ = (id) => document.getElementById(id);
 
-// The latest responses, and whether a request has failed since.
+// The latest response, and whether a request has failed since.
 let latest = null;
 let isStale = false;
 
@@ -95,10 +95,30 @@ function showResults({ results, totals, replicas, phaseSeconds }) {
   showNote("switching", phaseSeconds && `This demo switches between no lock and Pawl by itself, about every ${phaseSeconds} s.`);
 }
 
-// Explains the colours of the timeline's bands, which can be too narrow for their labels.
-function showLegend({ phases }) {
-  const tags = [...phaseClasses(phases)].map(([label, classes]) => keyed(label, tag(label, classes)));
-  update($("legend"), "Lock mode:", ...tags);
+// Explains the timeline's bands, which can be too narrow for their labels.
+function showLegend({ timeline, replicas }) {
+  const classes = [...phaseClasses(timeline.phases)];
+  update($("legend"), "Lock mode:", ...classes.map(([label, names]) => keyed(label, phaseElement(`tag ${names}`, label))));
+
+  const labels = [...timeline.phases, ...replicas].map(({ label }) => label).join();
+  const backend = "The name after “Pawl on” is the backend, where Pawl keeps its locks.";
+  const memory = labels.includes("Pawl on memory") ? " With “memory”, that is the memory of one Pawl sidecar instead of a server such as Redis." : "";
+  showNote("backend-note", labels.includes("Pawl on ") && backend + memory);
+}
+
+// Says what the bars add up to, and what the timeline leaves out.
+function showTimelineNotes({ samples, losses, earlierLostUpdates }) {
+  const drawn = losses.reduce((sum, { lostUpdates }) => sum + lostUpdates, 0);
+  const sum = drawn > 0 ? `The bars add up to ${count(drawn, "lost update")}. ` : "";
+  const earlier = earlierLostUpdates > 0 ? `Not drawn: ${count(earlierLostUpdates, "lost update")} from before this chart.` : "";
+  showNote("losses-note", sum + earlier);
+
+  const balances = sinceLargeDeposit(samples);
+  const hasDropped = samples.slice(0, -balances.length).some(({ totals }) => totals.expected !== 0);
+  showNote(
+    "balances-note",
+    hasDropped && `A large account was opened at ${clockTime(balances[0].atMs)}. The earlier balances are not drawn, because the jump would flatten the lines.`,
+  );
 }
 
 function accountRow(key, name, { balance, expected, lostAmount, deductions, lostUpdates }) {
@@ -174,22 +194,22 @@ function keepingPlace(change) {
 
 function show() {
   if (!latest) return;
-  const { overview, timeline } = latest;
 
   keepingPlace(() => {
-    showResults(overview);
-    showLegend(timeline);
-    showAccounts(overview);
-    showReplicas(overview);
-    showLocks(overview);
-    update($("replica"), overview.replica);
+    showResults(latest);
+    showLegend(latest);
+    showTimelineNotes(latest.timeline);
+    showAccounts(latest);
+    showReplicas(latest);
+    showLocks(latest);
+    update($("replica"), latest.replica);
   });
-  drawTimeline($("timeline"), timeline, isStale);
+  drawTimeline($("timeline"), latest.timeline, isStale);
 }
 
 // `problem` says why the latest request has failed, or is null.
 function showConnection(problem) {
-  const age = latest ? `These figures are from ${clockTime(latest.overview.nowMs)}. ` : "";
+  const age = latest ? `These figures are from ${clockTime(latest.nowMs)}. ` : "";
   showNote("notice", problem && `${problem} ${age}Retrying…`);
   document.body.classList.toggle("stale", isStale);
   update($("link"), isStale ? "not live" : "live");
@@ -205,8 +225,7 @@ async function fetchJson(path) {
 async function refresh() {
   let problem = null;
   try {
-    const [overview, timeline] = await Promise.all(["/api/overview", "/api/timeline"].map(fetchJson));
-    latest = { overview, timeline };
+    latest = await fetchJson("/api/overview");
   } catch (failure) {
     problem = failure instanceof Response ? `The bank responds with error ${failure.status}.` : "The bank does not respond.";
   }

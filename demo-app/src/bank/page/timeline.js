@@ -9,6 +9,8 @@ const TICK_STEPS = [10, 20, 30, 60, 120, 300];
 const CHARACTER_WIDTH = 7.5;
 // If the phases are narrower than this on average, their markers would hide the chart.
 const MIN_MARKER_DISTANCE = 40;
+// Narrower bars touch each other.
+const MIN_SEPARATE_BAR_WIDTH = 4;
 
 // The vertical extent of each part.
 const MODE_BAND = { top: 0, bottom: 24 };
@@ -18,7 +20,7 @@ const HEIGHT = 304;
 
 export const number = new Intl.NumberFormat("en");
 
-// The number of colours that page.css has for phases with a lock.
+// The number of styles that page.css has for phases with a lock.
 const LOCKED_TONES = 4;
 
 export function clockTime(atMs) {
@@ -54,13 +56,26 @@ function drawGrid(plot, y, values) {
   ]);
 }
 
-// Maps the label of each phase to its CSS classes. Different locks get different colours.
+// Maps the label of each phase to its CSS classes. Different locks get different styles.
 export function phaseClasses(phases) {
   const locked = [...new Set(phases.filter(({ kind }) => kind === "locked").map(({ label }) => label))];
   return new Map(phases.map(({ kind, label }) => {
     const tone = kind === "locked" ? ` tone-${locked.indexOf(label) % LOCKED_TONES}` : "";
     return [label, `phase ${kind}${tone}`];
   }));
+}
+
+/**
+ * Returns a band or an entry of the legend. Both are HTML, so that they share their CSS patterns.
+ *
+ * @param {string} className
+ * @param {string} label
+ * @returns {HTMLElement}
+ */
+export function phaseElement(className, label) {
+  const e = Object.assign(document.createElement("span"), { className, title: label });
+  e.append(Object.assign(document.createElement("span"), { textContent: label }));
+  return e;
 }
 
 // Draws a labelled band for each phase, and a marker across both panels where one begins. A gap
@@ -74,15 +89,10 @@ function drawPhases(plot, phases) {
     const width = plot.x(toMs) - left;
     const height = kind === "gap" ? BALANCE_PANEL.bottom : MODE_BAND.bottom;
 
-    const group = svgElement(
-      "g",
-      { class: classes.get(label) },
-      svgElement("title", {}, label),
-      svgElement("rect", { x: left, y: MODE_BAND.top, width, height }),
-    );
-    if (width > label.length * CHARACTER_WIDTH + 8) {
-      group.append(text("", left + 6, MODE_BAND.bottom - 8, label));
-    }
+    const band = phaseElement(classes.get(label), label);
+    if (width < label.length * CHARACTER_WIDTH + 20) band.replaceChildren();
+
+    const group = svgElement("g", {}, svgElement("foreignObject", { x: left, y: MODE_BAND.top, width, height }, band));
     if (index > 0 && hasRoomForMarkers) {
       const extent = { x1: left, x2: left, y1: MODE_BAND.top, y2: BALANCE_PANEL.bottom };
       group.append(svgElement("line", { class: "marker", ...extent }));
@@ -92,11 +102,16 @@ function drawPhases(plot, phases) {
 }
 
 function drawLostUpdates(plot, losses) {
-  const max = Math.ceil(Math.max(1, ...losses.map(({ perSecond }) => perSecond)));
+  const max = Math.max(1, ...losses.map(({ lostUpdates }) => lostUpdates));
   const y = linearScale(0, max, LOST_PANEL.bottom, LOST_PANEL.top);
-  const bars = losses.map(({ fromMs, toMs, perSecond }) => {
-    const size = { width: Math.max(1, plot.x(toMs) - plot.x(fromMs)), height: y(0) - y(perSecond) };
-    return svgElement("rect", { class: "lost", x: plot.x(toMs) - size.width, y: y(perSecond), ...size });
+  const bars = losses.map(({ fromMs, toMs, lostUpdates }) => {
+    // Wide bars are a pixel apart, so that they can be counted. The smallest bar stays visible.
+    const extent = plot.x(toMs) - plot.x(fromMs);
+    const width = extent > MIN_SEPARATE_BAR_WIDTH ? extent - 1 : Math.max(1, extent);
+    const size = { width, height: Math.max(1, y(0) - y(lostUpdates)) };
+    const position = { x: plot.x(toMs) - size.width, y: y(0) - size.height };
+    const tooltip = svgElement("title", {}, `${number.format(lostUpdates)} at ${clockTime(fromMs)}`);
+    return svgElement("rect", { class: "lost", ...position, ...size }, tooltip);
   });
 
   const title = text("panel", 0, LOST_PANEL.top - 14, "Lost updates per second");
@@ -105,13 +120,14 @@ function drawLostUpdates(plot, losses) {
 
 // Drops the samples from before the first account, or a large one, was opened. That jump would
 // flatten the lines.
-function sinceLargeDeposit(samples) {
+export function sinceLargeDeposit(samples) {
   const changes = samples.map((sample, index) => {
     return sample.totals.expected - (samples[index - 1] ?? sample).totals.expected;
   });
   const paidOut = changes.reduce((sum, change) => sum + Math.max(0, -change), 0);
   const firstAccount = samples.findIndex(({ totals }) => totals.expected !== 0);
-  return samples.slice(Math.max(0, firstAccount, changes.findLastIndex((change) => change > 10 * paidOut)));
+  const largeDeposit = changes.findLastIndex((change) => paidOut > 0 && change > 10 * paidOut);
+  return samples.slice(Math.max(0, firstAccount, largeDeposit));
 }
 
 // Splits the samples into the runs between gaps.
@@ -159,7 +175,7 @@ function drawTimeAxis(plot, startMs, endMs, isStale) {
   return labels;
 }
 
-// Replaces the contents of `svg` with a response of /api/timeline.
+// Replaces the contents of `svg` with the `timeline` of /api/overview.
 export function drawTimeline(svg, { samples, phases, losses }, isStale) {
   svg.setAttribute("height", HEIGHT);
   if (samples.length === 0) return svg.replaceChildren();
@@ -171,8 +187,8 @@ export function drawTimeline(svg, { samples, phases, losses }, isStale) {
   const left = Math.max(4, ...lengths) * CHARACTER_WIDTH + 8;
   const right = svg.clientWidth;
 
-  const endMs = phases.at(-1)?.toMs ?? samples.at(-1).atMs;
-  const startMs = Math.min(samples[0].atMs, endMs - MIN_SPAN_MS);
+  const endMs = Math.max(phases.at(-1)?.toMs ?? samples.at(-1).atMs, losses.at(-1)?.toMs ?? 0);
+  const startMs = Math.min(samples[0].atMs, losses[0]?.fromMs ?? endMs, endMs - MIN_SPAN_MS);
   const plot = { left, right, x: linearScale(startMs, endMs, left, right) };
 
   svg.setAttribute("aria-label", `Timeline. Lock modes: ${phases.map((p) => p.label).join(", then ")}`);

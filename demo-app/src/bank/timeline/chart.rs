@@ -1,14 +1,12 @@
-//! Turns the timeline's samples into the bands and the bars that the page draws.
+//! Turns the timeline's samples into the bands that the page draws, and the losses into its bars.
 
 use serde::{Deserialize, Serialize};
 
 use crate::bank::mode::LockMode;
+use crate::store::RecentLoss;
 
 /// Samples are about a second apart. Nothing is known about a longer interval than this.
 const MAX_INTERVAL_MS: i64 = 3000;
-/// A rate is averaged over at least this time. A replica's last sample can follow the previous one
-/// so closely that a single loss would dwarf all other bars.
-const MIN_RATE_INTERVAL_MS: i64 = 700;
 
 /// The fields of a stored sample that the chart depends on.
 #[derive(Debug, Deserialize)]
@@ -18,13 +16,6 @@ pub(super) struct TimelineSample {
     /// The modes that were in use since the previous sample.
     modes: Vec<LockMode>,
     backends: Vec<String>,
-    totals: SampleTotals,
-}
-
-#[derive(Debug, Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct SampleTotals {
-    lost_updates: f64,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -50,13 +41,13 @@ pub(super) struct TimelinePhase {
     to_ms: i64,
 }
 
-/// The interval between two samples, in which updates were lost.
+/// The updates that were lost in one second.
 #[derive(Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
-pub(super) struct LossInterval {
+pub(super) struct LossBar {
     from_ms: i64,
     to_ms: i64,
-    per_second: f64,
+    pub(super) lost_updates: f64,
 }
 
 impl TimelinePhase {
@@ -111,23 +102,33 @@ pub(super) fn find_phases(samples: &[TimelineSample], now_ms: i64) -> Vec<Timeli
     phases
 }
 
-/// Returns the intervals with lost updates, except for gaps. `samples` are sorted by time.
-pub(super) fn find_losses(samples: &[TimelineSample]) -> Vec<LossInterval> {
-    let loss = |[previous, sample]: &[TimelineSample; 2]| {
-        let lost = sample.totals.lost_updates - previous.totals.lost_updates;
-        let interval_ms = sample.at_ms - previous.at_ms;
-        if lost <= 0.0 || interval_ms > MAX_INTERVAL_MS {
-            return None;
+/// Returns a bar for each second with lost updates. `losses` are sorted by time.
+///
+/// An update that a later write has restored is not lost, so it is taken off the preceding bars.
+pub(super) fn find_bars(losses: &[RecentLoss], phases: &[TimelinePhase]) -> Vec<LossBar> {
+    let mut bars = Vec::new();
+    let mut restored = 0.0;
+    for loss in losses.iter().rev() {
+        let lost_updates = loss.lost_updates - restored;
+        restored = f64::max(-lost_updates, 0.0);
+        if lost_updates <= 0.0 {
+            continue;
         }
 
-        let interval_ms = i32::try_from(interval_ms.max(MIN_RATE_INTERVAL_MS)).ok()?;
-        Some(LossInterval {
-            from_ms: previous.at_ms,
-            to_ms: sample.at_ms,
-            per_second: lost * 1000.0 / f64::from(interval_ms),
-        })
-    };
-    samples.array_windows().filter_map(loss).collect()
+        // A bar must not reach into the band of another mode.
+        let second_ms = loss.at_ms - loss.at_ms % 1000;
+        let has_loss = |phase: &&TimelinePhase| (phase.from_ms..=phase.to_ms).contains(&loss.at_ms);
+        let phase = phases.iter().find(has_loss);
+        let (start_ms, end_ms) = phase.map_or((i64::MIN, i64::MAX), |p| (p.from_ms, p.to_ms));
+        bars.push(LossBar {
+            from_ms: second_ms.max(start_ms),
+            to_ms: (second_ms + 1000).min(end_ms),
+            lost_updates,
+        });
+    }
+
+    bars.reverse();
+    bars
 }
 
 #[cfg(test)]
@@ -135,12 +136,11 @@ mod tests {
     use super::*;
     use LockMode::{None as NoLock, Sidecar};
 
-    fn sample(at_ms: i64, modes: &[LockMode], backend: &str, lost_updates: f64) -> TimelineSample {
+    fn sample(at_ms: i64, modes: &[LockMode], backend: &str) -> TimelineSample {
         TimelineSample {
             at_ms,
             modes: modes.to_vec(),
             backends: backend.split_whitespace().map(str::to_owned).collect(),
-            totals: SampleTotals { lost_updates },
         }
     }
 
@@ -153,20 +153,29 @@ mod tests {
             .collect()
     }
 
-    fn losses(samples: &[TimelineSample]) -> Vec<String> {
-        let describe = |l: LossInterval| format!("{}..{} {}/s", l.from_ms, l.to_ms, l.per_second);
-        find_losses(samples).into_iter().map(describe).collect()
+    fn bars(losses: &[(i64, f64)], phases: &[TimelinePhase]) -> Vec<String> {
+        let loss = |&(at_ms, lost_updates): &(i64, f64)| RecentLoss {
+            at_ms,
+            lost_updates,
+        };
+        let losses: Vec<RecentLoss> = losses.iter().map(loss).collect();
+        let describe =
+            |bar: LossBar| format!("{}..{}: {}", bar.from_ms, bar.to_ms, bar.lost_updates);
+        find_bars(&losses, phases)
+            .into_iter()
+            .map(describe)
+            .collect()
     }
 
     #[test]
     fn a_phase_begins_where_the_modes_or_the_backends_change() {
         let samples = [
-            sample(0, &[NoLock], "", 0.0),
-            sample(1000, &[NoLock], "", 0.0),
-            sample(2000, &[NoLock, Sidecar], "redis", 0.0),
-            sample(3000, &[Sidecar], "redis", 0.0),
-            sample(4000, &[Sidecar], "", 0.0),
-            sample(5000, &[Sidecar], "etcd", 0.0),
+            sample(0, &[NoLock], ""),
+            sample(1000, &[NoLock], ""),
+            sample(2000, &[NoLock, Sidecar], "redis"),
+            sample(3000, &[Sidecar], "redis"),
+            sample(4000, &[Sidecar], ""),
+            sample(5000, &[Sidecar], "etcd"),
         ];
 
         let expected = [
@@ -179,12 +188,12 @@ mod tests {
     }
 
     #[test]
-    fn a_time_without_samples_has_no_mode_and_no_losses() {
+    fn a_time_without_samples_has_no_mode() {
         let samples = [
-            sample(0, &[NoLock], "", 0.0),
-            sample(2000, &[NoLock], "", 3.0),
-            sample(12_000, &[NoLock, Sidecar], "redis", 5.0),
-            sample(13_000, &[Sidecar], "redis", 5.0),
+            sample(0, &[NoLock], ""),
+            sample(2000, &[NoLock], ""),
+            sample(12_000, &[NoLock, Sidecar], "redis"),
+            sample(13_000, &[Sidecar], "redis"),
         ];
 
         let expected = [
@@ -194,12 +203,37 @@ mod tests {
             "13000..20000 Gap: No data",
         ];
         assert_eq!(phases(&samples, 20_000), expected);
-        assert_eq!(losses(&samples), ["0..2000 1.5/s"]);
     }
 
     #[test]
-    fn a_very_short_interval_does_not_inflate_the_rate() {
-        let samples = [sample(0, &[NoLock], "", 0.0), sample(5, &[NoLock], "", 7.0)];
-        assert_eq!(losses(&samples), ["0..5 10/s"]);
+    fn a_bar_stays_in_its_band_and_is_also_drawn_in_a_gap() {
+        let samples = [
+            sample(300, &[NoLock], ""),
+            sample(2400, &[NoLock], ""),
+            sample(3400, &[Sidecar], ""),
+        ];
+        let phases = find_phases(&samples, 9000);
+        let losses = [(900, 1.0), (1500, 2.0), (2400, 3.0), (7100, 4.0)];
+
+        let expected = [
+            "300..1000: 1",
+            "1000..2000: 2",
+            "2000..2400: 3",
+            "7000..8000: 4",
+        ];
+        assert_eq!(bars(&losses, &phases), expected);
+    }
+
+    #[test]
+    fn restored_updates_are_taken_off_the_preceding_bars() {
+        let losses = [
+            (0, 2.0),
+            (1000, 5.0),
+            (2000, 1.0),
+            (3000, -3.0),
+            (4000, 4.0),
+        ];
+        let expected = ["0..1000: 2", "1000..2000: 3", "4000..5000: 4"];
+        assert_eq!(bars(&losses, &[]), expected);
     }
 }

@@ -1,5 +1,6 @@
 //! Tests of the bank's live web page in a real browser.
 
+use std::collections::HashSet;
 use std::process::Stdio;
 
 use hyper::Method;
@@ -83,13 +84,14 @@ async fn restart(bank: &mut BankProcess, store: &str, options: &[&str]) {
     wait_until_ready(&bank.client).await;
 }
 
-/// Waits until the timeline has `count` samples that match `condition`.
+/// Waits until the timeline has `count` stored samples that match `condition`.
 async fn wait_for_samples(bank: &BankProcess, count: usize, condition: impl Fn(&Value) -> bool) {
     wait_for("the timeline has enough samples")
         .within(TIMEOUT)
         .until(async || {
             let (_, timeline) = bank.get("/api/timeline").await;
-            let samples = timeline["samples"].as_array().unwrap().iter();
+            // The last sample is taken for the response.
+            let samples = timeline["samples"].as_array().unwrap().iter().rev().skip(1);
             samples.filter(|sample| condition(sample)).count() >= count
         })
         .await;
@@ -154,6 +156,14 @@ async fn the_page_shows_lost_updates_and_lock_holders() {
     let is_held = |rows: &[String]| matches!(rows, [row] if row.starts_with(&held));
     page.wait_until("#locks tr", is_held).await;
 
+    let backend = page.texts("#backend-note").await.concat();
+    assert!(
+        backend.contains("the memory of one Pawl sidecar"),
+        "{backend}"
+    );
+    let fencing = page.texts("section:has(#replicas) .hint").await.concat();
+    assert!(fencing.starts_with("With fencing, "), "{fencing}");
+
     page.save_screenshot("bank-light").await;
     page.use_dark_colours().await;
     page.save_screenshot("bank-dark").await;
@@ -206,7 +216,11 @@ async fn a_chart_of_many_short_phases_has_a_key_at_any_width() {
         let expected = 1540 - second;
         let totals = json!({"balance": expected + lost, "expected": expected, "lostUpdates": lost});
         let sample = json!({"atMs": at_ms, "modes": [mode], "backends": [], "totals": totals});
-        store.add_sample(at_ms, &sample, 600_000).await.unwrap();
+        store
+            .monitoring
+            .add_sample(at_ms, &sample, 600_000)
+            .await
+            .unwrap();
     }
     store.open_account("ann", 1000).await.unwrap();
     let bank = BankProcess::start(&path, &["--lock-mode", "row"]).await;
@@ -219,12 +233,10 @@ async fn a_chart_of_many_short_phases_has_a_key_at_any_width() {
             ["No lock", "Pawl", "Row lock"]
         );
 
-        // Each entry has the colour of its bands and of no others, and the key is above them.
-        let key = page
-            .map("#legend .tag", "getComputedStyle(e).backgroundColor")
-            .await;
-        let bands = page.map(".phase rect", "getComputedStyle(e).fill").await;
-        assert_ne!(key[1], key[2]);
+        // Each entry looks like its bands, and the key is above them.
+        let look = "getComputedStyle(e).background";
+        let key = page.map("#legend .tag", look).await;
+        let bands = page.map("#timeline .phase", look).await;
         assert_eq!(
             [&bands[0], &bands[1], &bands[3]],
             [&key[0], &key[1], &key[2]]
@@ -234,6 +246,70 @@ async fn a_chart_of_many_short_phases_has_a_key_at_any_width() {
 
         page.save_screenshot(&format!("many-phases-{width}")).await;
     }
+}
+
+#[tokio::test]
+#[ignore = "needs Chromium"]
+async fn the_bands_differ_without_their_colours() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = sqlite_store(dir.path());
+    let store = open_store(&path, None).await.unwrap();
+    store.open_account("ann", 1000).await.unwrap();
+
+    let phases = [
+        json!(["none"]),
+        json!(["none", "sidecar"]),
+        json!(["sidecar"]),
+        json!(["row"]),
+        json!(["optimistic"]),
+        json!(["sidecar", "row"]),
+    ];
+    let start_ms = clock::wall_ms() - 40_000;
+    for (second, modes) in (0..30).zip(phases.iter().flat_map(|modes| [modes; 5])) {
+        let at_ms = start_ms + second * 1000;
+        let totals = json!({"balance": 1000, "expected": 1000, "lostUpdates": 0});
+        let sample = json!({"atMs": at_ms, "modes": modes, "backends": [], "totals": totals});
+        store
+            .monitoring
+            .insert_sample(at_ms, &sample)
+            .await
+            .unwrap();
+    }
+    let bank = BankProcess::start(&path, &["--lock-mode", "row"]).await;
+    let mut page = Browser::open(&bank.url).await;
+    drop(bank);
+    page.wait_for("#link", &["not live"]).await;
+
+    // The seventh band is the gap.
+    let pattern = r#"getComputedStyle(e).backgroundImage.replace(/(rgba?|color)\(.*?\)/g, "")"#;
+    let patterns = page.map("#legend .tag", pattern).await;
+    let distinct: HashSet<&Value> = patterns.iter().collect();
+    assert_eq!([patterns.len(), distinct.len()], [7, 7], "{patterns:?}");
+    page.save_screenshot("grey-bands").await;
+}
+
+#[tokio::test]
+#[ignore = "needs Chromium"]
+async fn the_page_says_when_a_large_account_hides_the_earlier_balances() {
+    let dir = tempfile::tempdir().unwrap();
+    let bank = BankProcess::start(&sqlite_store(dir.path()), &["--lock-mode", "none"]).await;
+    let wait_for_balance = async |balance: f64| {
+        wait_for_samples(&bank, 1, |sample| sample["totals"]["balance"] == balance).await;
+    };
+
+    // Neither the first account nor a small one hides anything.
+    open_account(&bank, "ann").await;
+    wait_for_balance(1000.0).await;
+    deduct(&bank, "ann").await;
+    wait_for_balance(900.0).await;
+    open_account(&bank, "bob").await;
+    let mut page = Browser::open(&bank.url).await;
+    page.wait_for("#balances-note", &[]).await;
+
+    let large = json!({"userId": "cat", "amount": 1_000_000});
+    bank.post("/api/balance/init", large).await;
+    let explains = |notes: &[String]| notes.concat().contains("earlier balances are not drawn");
+    page.wait_until("#balances-note", explains).await;
 }
 
 #[tokio::test]
@@ -306,6 +382,14 @@ async fn a_narrow_window_has_every_figure() {
         assert!(!overflows.contains(&json!(true)), "{width}: {overflows:?}");
         let fits = "e.getBBox().width <= e.ownerSVGElement.clientWidth";
         assert_eq!(page.map("text.panel", fits).await, [true, true], "{width}");
+
+        page.map(".skip", "e.focus()").await;
+        let edges = "[e.getBoundingClientRect().top, e.getBoundingClientRect().bottom]";
+        let edges = page.map(".skip, h1", edges).await;
+        assert!(
+            edges[0][1].as_f64() <= edges[1][0].as_f64(),
+            "the link covers the title"
+        );
         page.save_screenshot(&format!("narrow-{width}")).await;
     }
 }

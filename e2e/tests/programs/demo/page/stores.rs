@@ -2,13 +2,17 @@
 
 use std::time::Duration;
 
+use futures::future::{join_all, select_all};
 use pawl_demo::clock;
 use pawl_e2e::server::postgres::PostgresOptions;
-use pawl_fixtures::demo::{BankProcess, sqlite_store, start_sidecar};
+use pawl_fixtures::demo::{BankProcess, TIMEOUT, sqlite_store, start_sidecar};
+use pawl_fixtures::wait::wait_for;
 use rustix::process::Signal;
-use serde_json::json;
+use serde_json::{Value, json};
 
-use super::{Browser, deduct, lose_an_update, open_account, restart, wait_for_samples};
+use super::{
+    Browser, deduct, hold_a_lock, lose_an_update, open_account, restart, wait_for_samples,
+};
 use crate::demo::postgres::{start_server, url};
 
 /// Defines a module with a test for each store, which calls the function of the same name.
@@ -78,7 +82,10 @@ async fn a_restart_in_another_mode_leaves_a_gap_and_the_loss_with_its_mode(store
     // The bar of the loss ends within the first band.
     let right = "e.getBBox().x + e.getBBox().width";
     let bars = page.map("rect.lost", right).await;
-    let band = page.map(".phase.unlocked rect", right).await.remove(0);
+    let band = page
+        .map("foreignObject:has(.unlocked)", right)
+        .await
+        .remove(0);
     assert_eq!(bars.len(), 1);
     assert!(bars[0].as_f64().unwrap() < band.as_f64().unwrap() + 0.1);
 
@@ -153,4 +160,109 @@ async fn the_figures_agree_while_deductions_are_made(store: &str) {
         }
         assert_eq!(overview["accountSums"], json!([]), "{overview}");
     }
+}
+
+on_both_stores!(replicas_and_samples_stay_current_while_all_payments_wait);
+async fn replicas_and_samples_stay_current_while_all_payments_wait(store: &str) {
+    let busy = BankProcess::start(store, &["--name", "a", "--lock-mode", "row"]).await;
+    let _idle = BankProcess::start(store, &["--name", "b", "--lock-mode", "row"]).await;
+    hold_a_lock(&busy, "ann").await;
+
+    // These are more than the replica has connections.
+    let pay = |_| Box::pin(busy.post("/api/deduct", json!({"userId": "ann"})));
+    let payments = select_all((0..20).map(pay));
+
+    // A report from before the payments has expired by then.
+    let later_ms = clock::wall_ms() + 5000;
+    let is_later = |at_ms: &Value| at_ms.as_i64() > Some(later_ms);
+    let observe = async {
+        wait_for_samples(&busy, 1, |sample| is_later(&sample["atMs"])).await;
+        wait_for("both replicas are listed")
+            .within(TIMEOUT)
+            .until(async || {
+                let (_, overview) = busy.get("/api/overview").await;
+                let replicas = overview["replicas"].as_array().unwrap().iter();
+                replicas.filter(|r| is_later(&r["seenAtMs"])).count() == 2
+            })
+            .await;
+    };
+
+    tokio::select! {
+        (response, ..) = payments => panic!("the page waited for a payment: {response:?}"),
+        () = observe => {}
+    }
+}
+
+/// Sends 150 payments at once, to three accounts. Without a lock, most of them are lost.
+async fn flood(bank: &BankProcess) {
+    let body = |number| json!({"userId": number % 3, "amount": 1});
+    let payments = (0..150).map(|number| bank.post("/api/deduct", body(number)));
+    for (status, response) in join_all(payments).await {
+        assert_eq!(status, 200, "{response}");
+    }
+}
+
+/// Returns the number of lost updates, after checking that the bars add up to it.
+async fn check_bars(bank: &BankProcess) -> f64 {
+    let (_, overview) = bank.get("/api/overview").await;
+    let lost = |entry: &Value| entry["lostUpdates"].as_f64().unwrap();
+
+    let bars = overview["timeline"]["losses"].as_array().unwrap();
+    assert!(bars.iter().all(|bar| lost(bar) > 0.0), "{overview}");
+    let difference = bars.iter().map(lost).sum::<f64>() - lost(&overview["results"][0]);
+    assert!(difference.abs() < 0.5, "{overview}");
+
+    lost(&overview["results"][0])
+}
+
+on_both_stores!(the_bars_add_up_to_the_total_during_a_flood);
+async fn the_bars_add_up_to_the_total_during_a_flood(store: &str) {
+    let options = ["--lock-mode", "none", "--think", "200ms"];
+    let bank = BankProcess::start(store, &options).await;
+
+    let keep_checking = async {
+        loop {
+            check_bars(&bank).await;
+        }
+    };
+    tokio::select! {
+        () = flood(&bank) => {}
+        () = keep_checking => {}
+    }
+
+    assert!(check_bars(&bank).await > 0.0);
+}
+
+on_both_stores!(
+    #[ignore = "needs Chromium"]
+    the_heights_of_the_bars_add_up_to_the_tile
+);
+async fn the_heights_of_the_bars_add_up_to_the_tile(store: &str) {
+    let options = ["--lock-mode", "none", "--think", "200ms"];
+    let bank = BankProcess::start(store, &options).await;
+    flood(&bank).await;
+    lose_an_update(&bank, "ann").await;
+    let lost = check_bars(&bank).await;
+
+    let mut page = Browser::open(&bank.url).await;
+    let hint = format!("{lost} lost updates in 152 deductions");
+    assert_eq!(page.texts(".tile.bad .hint").await, [hint]);
+    let note = format!("The bars add up to {lost} lost updates.");
+    assert_eq!(page.texts("#losses-note").await, [note]);
+
+    // Each bar has the height of its tooltip's count, but at least a pixel.
+    let grid = page.map("line.grid", "e.y1.baseVal.value").await;
+    let max: f64 = page.texts("text.axis").await[1].parse().unwrap();
+    let unit = (grid[0].as_f64().unwrap() - grid[1].as_f64().unwrap()) / max;
+    let read = "[parseInt(e.textContent), e.height.baseVal.value]";
+    let bars = page.map("rect.lost", read).await;
+    let bars: Vec<(f64, f64)> = serde_json::from_value(bars.into()).unwrap();
+    for (count, height) in &bars {
+        assert!(
+            (height - f64::max(count * unit, 1.0)).abs() < 0.01,
+            "{bars:?}"
+        );
+    }
+    let drawn: f64 = bars.iter().map(|(count, _)| count).sum();
+    assert!((drawn - lost).abs() < 0.5, "{drawn} of {lost}");
 }
