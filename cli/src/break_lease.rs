@@ -106,7 +106,8 @@ pub(crate) fn break_lease(BreakOptions { args, sidecar }: &BreakOptions) -> Resu
     let mut granted_before = None;
     if !is_local {
         print_stderr(
-            "waiting for the holder's sidecar, which can take up to twice the lease's ttl",
+            "waiting for the holder's sidecar, which can take up to twice the lease's ttl, and if \
+             it is dead, the lock delay too",
         );
         thread::sleep(clock::time_until(seen_at.saturating_add(AGE_TOLERANCE)));
         granted_before = Some(clock::now());
@@ -141,16 +142,22 @@ fn find_held_key(sidecar: &SidecarClient<'_>, key: &Key) -> Result<Value, CliErr
     let state = sidecar.with_retries(|| sidecar.get(&path, RESPONSE_TIMEOUT))?;
     let found = describe_key(&state);
 
-    if is_free(&state) {
-        // This sidecar may have seen a hold expire, for which new ones would have to wait again. A
-        // request for a token that no lease has makes it remove that hold, and then fails.
+    // This sidecar may have seen a hold expire, for which new ones would have to wait again. A
+    // request for a token that no lease has makes it remove that hold, and then fails.
+    let is_delayed = state["held"] == false && state["reason"] == "lock_delay";
+    if is_delayed {
+        print_stderr("removing the expired hold, which can take until its lock delay ends");
+    }
+    if is_delayed || is_free(&state) {
         let body = json!({ "fencingToken": FencingToken::MIN.get(), "reason": "no holder" });
         let _ = sidecar.post(
             &sidecar.key_path("breaks", key),
             &body.to_string(),
-            RESPONSE_TIMEOUT,
+            REMOTE_MARGIN,
         );
+    }
 
+    if is_free(&state) {
         let permits = describe_other_permits(sidecar, key);
         return Err(CliError::Failed(if permits.is_empty() {
             let option = match sidecar.location {

@@ -25,8 +25,9 @@
 //! * [`policies`]: adding, editing and removing policies.
 //! * [`driver`]: the task that polls calls and timers, and supervises the backends.
 //!
-//! [`state`] owns the tables of all subjects, and delivers the slots' actions to them. The other
-//! files define the types of the engine's interface.
+//! Two modules stand above all subjects: [`acquire`] dispatches an acquire to one of them, and
+//! [`state`] owns their tables and delivers the slots' actions to them. The other files define the
+//! types of the engine's interface.
 //!
 //! # Guarantees
 //! * Dropping a [`WaiterHandle`] removes the waiter from the queue immediately, and releases a
@@ -35,7 +36,7 @@
 //!   deadlines).
 //! * Every collection has a maximum size, see [`EngineLimits`] (invariant: Bounded resources).
 //! * [`Engine::run`] owns every backend call and task, and returns only after the engine has
-//!   drained (invariant: Owned tasks).
+//!   drained (invariant: Owned tasks). Later queries need [`Engine::finish_open_requests`].
 //!
 //! # Must not depend on
 //! HTTP, JSON, files, signals.
@@ -74,6 +75,7 @@ use state::EngineState;
 use status::StatusReporter;
 use wakeups::Wakeups;
 
+mod acquire;
 mod backend;
 mod breaks;
 mod calls;

@@ -7,4 +7,5 @@ mod leader;
 pub(super) mod owner_liveness;
 mod release;
 pub(super) mod renew;
+mod summary;
 pub(super) mod table;

@@ -82,7 +82,7 @@ impl Engine {
             .collect();
 
         if remote_holds.is_empty() {
-            self.remove_lost_holds(&backend, key, &holds).await?;
+            self.remove_lost_holds(request, &holds).await?;
             return Err(EngineError::NoLease { key: key.clone() });
         }
         match remote_holds.iter().find(|hold| has_granted(hold, token)) {
@@ -218,8 +218,7 @@ impl Engine {
 
             let Some(found) = holds.iter().find(|other| other.id == hold.id) else {
                 let has_expired = current.is_ok() && expires_at <= clock.now();
-                self.remove_lost_holds(&backend, request.key, &holds)
-                    .await?;
+                self.remove_lost_holds(request, &holds).await?;
                 let key = request.key.clone();
                 return Err(EngineError::EndedBeforeBreak { key, has_expired });
             };
@@ -230,18 +229,26 @@ impl Engine {
     /// Waits for the lock delay of those `holds` that are lost, and has the backend remove them.
     async fn remove_lost_holds(
         &self,
-        backend: &PolicyBackend,
-        key: &Key,
+        request: BreakRequest<'_>,
         holds: &[BreakableHold],
     ) -> Result<(), EngineError> {
         let lost = holds.iter().filter(|hold| hold.is_lost);
-        if let Some(lock_delay) = lost.map(|hold| hold.expires_in).max() {
-            self.clock().sleep(lock_delay).await;
-            self.query(&backend.client, CallClass::Admitted)
-                .read_breaks(key)
-                .await?;
+        let Some(lock_delay) = lost.map(|hold| hold.expires_in).max() else {
+            return Ok(());
+        };
+
+        // The sidecar may drain meanwhile, or the policy may change.
+        let clock = self.clock();
+        let reopens_at = clock.now().saturating_add(lock_delay);
+        loop {
+            let backend = self.state().serving_backend(request.policy)?;
+            let remaining = reopens_at.saturating_since(clock.now());
+            if remaining.is_zero() {
+                let query = self.query(&backend.client, CallClass::Admitted);
+                return query.read_breaks(request.key).await.map(drop);
+            }
+            clock.sleep(remaining.min(MAX_POLL_INTERVAL)).await;
         }
-        Ok(())
     }
 
     /// Writes the request, unless the hold has one that awaits its response. That may be another

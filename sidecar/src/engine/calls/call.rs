@@ -5,7 +5,7 @@ use std::{fmt, sync::Arc, time::Duration};
 use futures::future::{FutureExt as _, LocalBoxFuture};
 use pawl_lock::{
     Backend, BackendError, Key,
-    backend::{AbandonResponse, AcquireResponse, BusyReason, RenewResponse},
+    backend::{AbandonResponse, AcquireResponse, BusyReason, RenewResponse, status_reasons},
     slot::{BackendCall, CallId, CallResponse},
 };
 use tokio::{sync::mpsc, task::coop::unconstrained};
@@ -178,6 +178,16 @@ impl Response {
             | Self::Query(_, Err(error)) => Some(error),
             _ => None,
         }
+    }
+
+    /// Returns whether a query has failed because of its cursor or of one stored value, which says
+    /// nothing about the server.
+    pub(super) fn is_about_its_input(&self) -> bool {
+        let reasons = [
+            BackendError::STALE_CURSOR,
+            status_reasons::VERSION_UNSUPPORTED,
+        ];
+        matches!(self, Self::Query(_, Err(error)) if error.reason().is_some_and(|it| reasons.contains(&it)))
     }
 
     /// Returns whether too few nodes of a quorum have responded in time.

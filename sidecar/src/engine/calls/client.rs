@@ -130,7 +130,6 @@ impl BackendClient {
     ) {
         if let Some(error) = response.error_mut() {
             *error = (self.explain)(error.clone());
-            self.last_error.replace(Some((now, error.clone())));
         }
 
         let summary = response.summary();
@@ -146,6 +145,13 @@ impl BackendClient {
 
         let elapsed = now.saturating_since(call.started_at);
         self.measure(call.operation, call.key.as_ref(), elapsed, summary);
+
+        if response.is_about_its_input() {
+            return;
+        }
+        if let Err(error) = summary {
+            self.last_error.replace(Some((now, error.clone())));
+        }
 
         // Request a health check if the call has failed on a ready backend, or succeeded on an
         // unready one. The supervisor then logs the cause once, instead of every failed call. An

@@ -39,6 +39,7 @@ pub(crate) struct Queries<'a> {
     engine: &'a Engine,
     client: &'a Rc<BackendClient>,
     class: CallClass,
+    is_admitted: bool,
     retry_until: Option<Instant>,
 }
 
@@ -52,12 +53,19 @@ impl Engine {
             engine: self,
             client,
             class,
+            is_admitted: !matches!(class, CallClass::New),
             retry_until: None,
         }
     }
 }
 
 impl Queries<'_> {
+    /// Continues a request that an earlier query has admitted, with the same priority.
+    pub(crate) const fn continued(mut self) -> Self {
+        self.is_admitted = true;
+        self
+    }
+
     /// Retries transient errors with a backoff, as long as the next try would start before `until`.
     /// The outcome of the final error is unknown if that of any try was.
     pub(crate) const fn retrying_until(mut self, until: Instant) -> Self {
@@ -173,7 +181,7 @@ impl Queries<'_> {
         new_try: &dyn Fn() -> QueryFuture,
     ) -> Result<(), EngineError> {
         let clock = self.engine.clock();
-        if self.class == CallClass::New {
+        if !self.is_admitted {
             self.client.admit(clock.now())?;
         }
 

@@ -1,4 +1,4 @@
-//! Validates and queues acquires, and handles their refusal or cancellation. [`super::grant`]
+//! Admits and queues acquires, and handles their refusal or cancellation. [`super::grant`]
 //! handles the acquires that succeed.
 
 use std::{rc::Rc, sync::Arc, task::Waker};
@@ -14,67 +14,12 @@ use super::{
     table::{MultiKeyProgress, Waiter, WaiterState},
 };
 use crate::engine::{
-    AcquireKeys, AcquireOptions, Engine, EngineError, HolderInfo, LeaseInfo, LimitKind, Policy,
-    SlotId, WaiterHandle, backend::PolicyBackend, leases::table::LeaseRole,
-    options::AcquireDurations, slots::debug_log, state::EngineState,
+    AcquireKeys, AcquireOptions, Engine, EngineError, HolderInfo, LimitKind, SlotId, WaiterHandle,
+    backend::PolicyBackend, leases::table::LeaseRole, options::AcquireDurations,
+    state::EngineState,
 };
 
 impl Engine {
-    /// Validates and queues a request for a lease over one or more keys. Either all keys are
-    /// granted or none. If the request needs no round trip to a server, the first poll of the
-    /// [`WaiterHandle`] returns the result.
-    ///
-    /// # Errors
-    /// Returns the errors that can be detected without waiting: [`EngineError::Invalid`],
-    /// [`EngineError::KeyNotAllowed`], [`EngineError::LimitReached`], [`EngineError::Overloaded`],
-    /// [`EngineError::PolicyRefused`], [`EngineError::PolicyDraining`], [`EngineError::Draining`],
-    /// and [`EngineError::Backend`] for independent servers. Returns [`EngineError::UnknownPolicy`]
-    /// if the policy was removed after it was looked up.
-    pub fn begin_acquire(
-        &self,
-        policy: &Rc<Policy>,
-        keys: impl Into<AcquireKeys>,
-        options: AcquireOptions,
-    ) -> Result<WaiterHandle, EngineError> {
-        let keys = keys.into();
-        let Some(recorded) = self.describe_acquire(policy, &keys, &options) else {
-            return self.start_acquire(policy, keys, options);
-        };
-
-        let handle = self
-            .start_acquire(policy, keys, options)
-            .inspect_err(|error| self.record_refused(&recorded, Some(error)))?;
-        Ok(handle.recorded_as(recorded))
-    }
-
-    fn start_acquire(
-        &self,
-        policy: &Rc<Policy>,
-        keys: AcquireKeys,
-        options: AcquireOptions,
-    ) -> Result<WaiterHandle, EngineError> {
-        let backend = self.state().serving_backend(policy)?;
-        let keys_to_log = debug_log::is_enabled().then(|| keys.clone());
-
-        let result = options.resolve_durations(&backend).and_then(|durations| {
-            match (keys, options.permits, options.once.clone()) {
-                (keys, Some(count), _) => {
-                    self.begin_permit(policy, keys, count, options, durations)
-                }
-                (AcquireKeys::One(key), None, Some(once)) => {
-                    self.begin_once(policy, key, options, durations, once)
-                }
-                (keys, ..) => self.enqueue(&backend, keys, LeaseKind::Lock, options, durations),
-            }
-        });
-        result.inspect_err(|error| {
-            backend.shared.metrics.record_refusal(error.result_label());
-            if let Some(keys) = &keys_to_log {
-                debug_log::rejection(&backend, keys, error);
-            }
-        })
-    }
-
     /// Queues an acquire whose options have already been validated.
     pub(crate) fn enqueue(
         &self,
@@ -94,22 +39,6 @@ impl Engine {
             self.clone(),
             HandleState::Queued(id, durations.min_hold),
         ))
-    }
-
-    /// Calls [`Engine::begin_acquire`] and waits for the result.
-    ///
-    /// This method is cancel safe. Dropping the future removes the waiter from the queue, and
-    /// releases a grant that raced with the drop.
-    ///
-    /// # Errors
-    /// Returns the errors of [`Engine::begin_acquire`] and of [`WaiterHandle`].
-    pub async fn acquire(
-        &self,
-        policy: &Rc<Policy>,
-        keys: impl Into<AcquireKeys>,
-        options: AcquireOptions,
-    ) -> Result<LeaseInfo, EngineError> {
-        self.begin_acquire(policy, keys, options)?.await
     }
 }
 
