@@ -226,15 +226,14 @@ end
 -- Returns a token above the last one, or above the floor if the head has none. That is the current
 -- millisecond if the clock has passed the last token, and otherwise the next block.
 --
--- `proposed` replaces the clock, within CLOCK_TOLERANCE of it. With `needs_whole`, the result is
--- never a block.
-local function next_token(proposed, needs_whole)
+-- `proposed` replaces the clock, within CLOCK_TOLERANCE of it.
+local function next_token(proposed)
   local clock_ms = math.min(math.max(proposed or now, now - CLOCK_TOLERANCE), now + CLOCK_TOLERANCE)
   local millis, block = match(token, '^(%d+)%.?(%d*)')
   local last = token == NO_TOKEN and read_floor() or millis + 0
 
   if last < clock_ms then return clock_ms == now and now_text or clock_ms .. '' end
-  if token == NO_TOKEN or needs_whole then return last + 1 .. '' end
+  if token == NO_TOKEN then return last + 1 .. '' end
   if block == '' or block + 0 >= LAST_BLOCK then return last + 1 .. '.01' end
   return string.format('%s.%02d', millis, block + 1)
 end

@@ -19,7 +19,7 @@
 --          ahead of the clock, and they would decrease after a loss of data.
 -- ENTRY    "EXPIRY SINCE EXTRA CLAIM". EXTRA is the token's millisecond for a shared or a repaired
 --          hold, "SEQUENCE,DELAY,b" for a queue entry that can receive a handover, and "-"
---          otherwise. Without ",b", the entry's sidecar needs a whole millisecond.
+--          otherwise. An entry that lacks ",b" only gets a hint.
 -- CLAIM    "STATE MODE TTL ID CHANNEL OWNER", as sent by the sidecar. MODE is "x" (exclusive) or
 --          "s" (shared). For a new entry, the sidecar may send "ADDITIONS CLAIM". It adds ";host="
 --          and the percent-encoded name of its pod or host.

@@ -15,12 +15,12 @@ end
 -- The grant is valid whether or not the hint arrives, so an empty message is published first to
 -- check that there is a receiver.
 local function hand_over(waiter)
-  local sequence, lock_delay, takes_blocks = match(waiter.extra, '(%d+),(%d+),?(b?)')
+  local sequence, lock_delay = match(waiter.extra, '(%d+),(%d+),b')
   if not sequence or is_paused or (expired and expired.expiry + lock_delay > now) then
     return false
   end
 
-  local new_token = next_token(nil, takes_blocks == '')
+  local new_token = next_token()
   if not is_in_range(new_token) or not publish(waiter) then return false end
 
   grant(waiter, new_token)

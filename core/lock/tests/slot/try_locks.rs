@@ -153,7 +153,7 @@ fn try_lock_queues_for_a_hold_that_may_be_idle() {
     harness.respond(call_id, busy_response());
     assert_eq!(take_refused_waiters(&mut harness), [waiter]);
 
-    // An older sidecar announces nothing, so the try-lock is refused after 100 ms.
+    // A frozen sidecar announces nothing, so the try-lock is refused after 100 ms.
     let mut harness = SlotHarness::new(QueueOrder::Fifo);
     let waiter = queue_try_lock(&mut harness);
     assert_eq!(harness.poll_idle_hold_for_ms(97), 4);

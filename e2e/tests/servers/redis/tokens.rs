@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use pawl_e2e::{
     conformance::cases::tokens::assert_other_grant_has_no_effect,
-    harness::{AcquireRequestExt as _, LONG_TTL, done_request, use_key_rapidly},
+    harness::{AcquireRequestExt as _, LONG_TTL, done_request, is_wakeup, use_key_rapidly},
     server::redis::RedisServer,
 };
-use pawl_lock::{BackendToken, backend::BackendEvent, lease::LockMode};
+use pawl_lock::{BackendToken, lease::LockMode};
 
 use super::fixture::{ENTRIES_KEY, HEAD_KEY, attempt, open_backend_at, start_server};
 
@@ -70,11 +70,10 @@ mod essential {
         assert_eq!(granted.token, block(AHEAD + 2, 1));
     }
 
-    /// The sidecar of an older version would take any token for a whole millisecond.
+    /// The sidecar of an entry without `,b` would take a block for a whole millisecond.
     #[tokio::test]
-    async fn a_handover_has_a_block_only_if_the_waiter_takes_one() {
-        for (takes_blocks, expected) in [(true, block(AHEAD + 1, 2)), (false, block(AHEAD + 2, 0))]
-        {
+    async fn a_queue_entry_gets_a_handover_only_if_it_takes_blocks() {
+        for takes_blocks in [true, false] {
             let server = start_server_with_head(&format!("pawl1 {AHEAD} -"));
             let (holder, hold) = (open_backend_at(server.url()), attempt());
             let token = holder.expect_granted(&hold).await.token;
@@ -91,8 +90,12 @@ mod essential {
             }
             holder.expect_released(&hold, token).await;
 
-            let is_handover = |event: &BackendEvent| matches!(event, BackendEvent::Granted { granted, .. } if granted.token == expected);
-            waiter.expect_event(is_handover).await;
+            waiter
+                .expect_event(|event| is_wakeup(event, &hold.key))
+                .await;
+            let holders = holder.inspect(&hold.key).await.holders;
+            let granted = holders.first().and_then(|holder| holder.token);
+            assert_eq!(granted, takes_blocks.then(|| block(AHEAD + 1, 2)));
         }
     }
 
