@@ -199,14 +199,39 @@ paths:
     parameters:
       - $ref: "#/components/parameters/policy"
       - $ref: "#/components/parameters/key"
+    get:
+      operationId: inspectRun
+      tags: [locks]
+      summary: Whether a run is done
+      description: Only reads the key's mark. It takes no lock, and a run that is in progress is not done.
+      parameters:
+        - name: occurrence
+          in: query
+          description: The name of the run. Leave it out if the key itself names the run.
+          schema: { type: string, minLength: 1, maxLength: 128, pattern: "^[^\\x00-\\x1f\\x7f]*$" }
+      responses:
+        "200":
+          description: The state of the run, also if the key has no mark.
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/RunState" }
+        "400": { $ref: "#/components/responses/BadRequest" }
+        "401": { $ref: "#/components/responses/Unauthorized" }
+        "403": { $ref: "#/components/responses/Forbidden" }
+        "404": { $ref: "#/components/responses/NoPolicy" }
+        "429": { $ref: "#/components/responses/TooMany" }
+        "503": { $ref: "#/components/responses/Unavailable" }
+        "4XX": { $ref: "#/components/responses/Refused" }
+        "5XX": { $ref: "#/components/responses/Refused" }
     post:
       operationId: once
       tags: [locks]
       summary: Acquire the key of a job, unless this occurrence is done
       description: |
         As an acquire, also as a stream. Release the lease with `done=true` when the run has succeeded. Later callers with
-        the same occurrence, and those that wait, then get 409 for the time `keep`. The key's mark remembers the last 64
-        occurrences that succeeded. They have no order, so any other one runs.
+        the same occurrence, and those that wait, then get 409 for the time `keep`. The key's mark remembers the last 256
+        occurrences that succeeded. They have no order, so any other one runs. If all 256 are from the last 15 minutes and
+        had no `keep`, another run without `keep` gets 422 `too_many_occurrences`.
       parameters:
         - $ref: "#/components/parameters/idempotencyKey"
       requestBody:
@@ -318,7 +343,7 @@ paths:
             type: boolean
         - name: keep
           in: query
-          description: Overrides the `keep` of the acquire, within the same limits. Only with `done=true`; 400 otherwise.
+          description: Overrides the `keep` of the acquire, within the same limits, and only while the run is among the key's last 256. Only with `done=true`; 400 otherwise.
           schema: { $ref: "#/components/schemas/Duration" }
         - name: gaveUp
           in: query
@@ -696,8 +721,8 @@ components:
           pattern: "^[^\\x00-\\x1f\\x7f]+$"
         keep:
           description: |
-            How long a successful run counts as done, at least 1ms. With an occurrence, the default and the maximum are 400
-            days. Without one, it is required and at most 30 days; 422 otherwise.
+            How long a successful run counts as done, if it stays among the key's last 256. At least 1ms. With an occurrence, it
+            is at most 400 days, and a century if left out. Without one, it is required and at most 30 days; 422 otherwise.
           $ref: "#/components/schemas/OptionalDuration"
         ttl: { $ref: "#/components/schemas/OptionalDuration" }
         wait: { $ref: "#/components/schemas/OptionalWait" }
@@ -990,6 +1015,16 @@ components:
           description: How many policies are left out because the request lacks the pod's token.
           type: integer
           minimum: 0
+    RunState:
+      type: object
+      additionalProperties: true
+      required: [policy, key, occurrence, done]
+      properties:
+        policy: { $ref: "#/components/schemas/PolicyName" }
+        key: { $ref: "#/components/schemas/Key" }
+        occurrence: { $ref: "#/components/schemas/Occurrence" }
+        done: { description: Whether the key's mark lists the occurrence., type: boolean }
+        lastSuccess: { $ref: "#/components/schemas/Success" }
     ForgottenMark:
       type: object
       additionalProperties: true
@@ -1092,6 +1127,7 @@ components:
         - unknown_field
         - duplicate_field
         - idempotency_mismatch
+        - too_many_occurrences
         - held
         - limit_reached
         - backend_unavailable
@@ -1151,7 +1187,7 @@ components:
       description: "`unsupported_media_type`"
       content: { application/problem+json: { schema: { $ref: "#/components/schemas/Problem" } } }
     Unprocessable:
-      description: "`invalid_field`, `unknown_field`, `duplicate_field` with `field`; `idempotency_mismatch`"
+      description: "`invalid_field`, `unknown_field`, `duplicate_field` with `field`; `idempotency_mismatch`; `too_many_occurrences` with `retryAfterMs`"
       content: { application/problem+json: { schema: { $ref: "#/components/schemas/Problem" } } }
     Locked:
       description: >-

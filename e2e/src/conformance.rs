@@ -284,6 +284,7 @@ macro_rules! conformance {
             exclusion::every_allowed_key_can_be_locked,
             jobs::each_occurrence_expires_on_its_own,
             jobs::a_mark_lists_the_last_occurrences,
+            jobs::a_full_mark_of_recent_runs_is_a_burst,
             jobs::forgetting_removes_all_occurrences,
             jobs::forgetting_one_occurrence_keeps_the_others,
             jobs::a_key_stays_closed_for_its_remaining_min_hold,

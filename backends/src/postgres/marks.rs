@@ -5,7 +5,8 @@ use std::time::Duration;
 use pawl_lock::{
     BackendError, FencingToken, Key, Occurrence,
     mark::{
-        LastSuccess, MAX_OCCURRENCES, Mark, MarkChange, MarkRequest, MarkResponse, OccurrenceDigest,
+        LastSuccess, MAX_OCCURRENCES, Mark, MarkChange, MarkRequest, MarkResponse,
+        OccurrenceDigest, burst_remaining,
     },
     name::percent,
 };
@@ -19,24 +20,34 @@ use super::{
     key::{decode_owner, encode_owner},
 };
 
-/// A mark as the SQL function `read_mark` encodes it: `(is_done, occurrence, owner, token, at_ms,
-/// age_ms, count)`. Like the owner, the occurrence is percent-encoded.
+/// A mark as the SQL function `inspect_mark` encodes it. Like the owner, the occurrence is
+/// percent-encoded.
 #[derive(Deserialize)]
-struct EncodedMark(bool, String, String, u64, i64, u64, usize);
+struct EncodedMark {
+    is_done: bool,
+    count: usize,
+    first_expiry_in_ms: u64,
+    occurrence: String,
+    owner: String,
+    token: u64,
+    at_ms: i64,
+    age_ms: u64,
+}
 
 impl EncodedMark {
     fn decode(self) -> Option<Mark> {
-        let Self(is_done, occurrence, owner, token, at_ms, age_ms, occurrence_count) = self;
+        let first_expiry_in = Duration::from_millis(self.first_expiry_in_ms);
         Some(Mark {
-            is_done,
-            occurrence_count,
+            is_done: self.is_done,
+            occurrence_count: self.count,
             last_success: LastSuccess {
-                occurrence: percent::decode(&occurrence).ok()?.parse().ok()?,
-                owner: decode_owner(&owner)?,
-                token: FencingToken::try_new(token).ok()?,
-                at_ms,
-                age: Duration::from_millis(age_ms),
+                occurrence: percent::decode(&self.occurrence).ok()?.parse().ok()?,
+                owner: decode_owner(&self.owner)?,
+                token: FencingToken::try_new(self.token).ok()?,
+                at_ms: self.at_ms,
+                age: Duration::from_millis(self.age_ms),
             },
+            burst_remaining: burst_remaining(self.count, first_expiry_in),
         })
     }
 }

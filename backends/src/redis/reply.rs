@@ -14,7 +14,7 @@ use pawl_lock::{
     },
     breaks::BreakableHold,
     lease::LockMode,
-    mark::{LastSuccess, Mark, MarkResponse},
+    mark::{LastSuccess, Mark, MarkResponse, burst_remaining},
     name::percent,
 };
 use redis::Value;
@@ -238,13 +238,15 @@ pub fn parse_mark(text: &str) -> Option<Option<Mark>> {
 
     let (numbers, names) = text.split_once('\n')?;
     let (owner, occurrence) = names.split_once('\n')?;
-    let [is_done @ ("0" | "1"), count, token, since, age] = split_fields(numbers) else {
+    let [is_done @ ("0" | "1"), count, token, since, age, expiry_in] = split_fields(numbers) else {
         return None;
     };
+    let occurrence_count = count.parse().ok()?;
 
     Some(Some(Mark {
         is_done: is_done == "1",
-        occurrence_count: count.parse().ok()?,
+        occurrence_count,
+        burst_remaining: burst_remaining(occurrence_count, parse_millis(expiry_in)?),
         last_success: LastSuccess {
             occurrence: occurrence.parse().ok()?,
             owner: owner.parse().ok()?,

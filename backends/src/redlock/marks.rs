@@ -17,7 +17,8 @@ use super::nodes::NodeSet;
 ///
 /// An occurrence is done if any node lists it, because only a successful run adds one. To report
 /// that it is not done takes a majority. A node may have lost its marks in a restart, so the call
-/// also waits for all other nodes first.
+/// also waits for all other nodes first. The mark is a burst if it is one on any node, because that
+/// node may be the last to list its oldest occurrence.
 pub(super) async fn read(
     nodes: &Arc<NodeSet>,
     key: &Key,
@@ -39,6 +40,7 @@ pub(super) async fn read(
     let mut responded = 0;
     let mut is_done = false;
     let mut occurrence_count = 0;
+    let mut burst_remaining = None;
     let mut successes = Vec::new();
     let mut errors = Vec::new();
     while !is_done && let Some((_, response)) = responses.next().await {
@@ -47,6 +49,7 @@ pub(super) async fn read(
             Ok(Some(mark)) => {
                 is_done = mark.is_done;
                 occurrence_count = mark.occurrence_count.max(occurrence_count);
+                burst_remaining = mark.burst_remaining.max(burst_remaining);
                 successes.push(mark.last_success);
             }
             Ok(None) => {}
@@ -64,6 +67,7 @@ pub(super) async fn read(
         is_done,
         occurrence_count,
         last_success,
+        burst_remaining,
     }))
 }
 

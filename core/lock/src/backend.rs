@@ -119,7 +119,7 @@ pub trait Backend: Send + Sync + 'static {
     /// `None` if the key has no mark, or if all of its occurrences have expired. The result
     /// reflects every change that has been applied.
     ///
-    /// An inspection passes no occurrence. Such a call writes nothing, and starts no other work.
+    /// The call writes nothing, and starts no other work. An inspection passes no occurrence.
     async fn read_mark(
         &self,
         key: &Key,

@@ -4,6 +4,9 @@
 //! lists the last [`MAX_OCCURRENCES`] occurrences that succeeded, each with its own expiry, and
 //! describes the [newest](LastSuccess) of them. It exists until its last occurrence has expired.
 //!
+//! A *burst* is a full mark whose runs are all recent and have the [`DEFAULT_KEEP`]. Its caller
+//! probably uses occurrences for items, so another such run is refused instead of dropping one.
+//!
 //! # Why it is correct
 //! * The lock is on the key, so runs of one job never overlap.
 //! * A mark changes only in one step with a check of the hold, and that hold serves no later lease.
@@ -20,7 +23,14 @@ use sha2::{Digest as _, Sha256};
 use crate::{FencingToken, HoldId, Key, Occurrence, Owner, record::codec};
 
 /// How many occurrences a mark lists. An occurrence that is no longer among them runs again.
-pub const MAX_OCCURRENCES: usize = 64;
+pub const MAX_OCCURRENCES: usize = 256;
+
+/// How long a named occurrence counts as done if its caller sets no `keep`: a century. No caller
+/// can set nearly as much, so an expiry shows whether its run had the default, and when that was.
+pub const DEFAULT_KEEP: Duration = Duration::from_hours(36_500 * 24);
+
+/// How long a run counts as part of a burst.
+pub const BURST_WINDOW: Duration = Duration::from_mins(15);
 
 /// A key's mark, as returned by [`Backend::read_mark`](crate::Backend::read_mark).
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -31,6 +41,18 @@ pub struct Mark {
     pub occurrence_count: usize,
     /// The newest run. Its own entry may have expired before those of older runs.
     pub last_success: LastSuccess,
+    /// If the mark is a burst, how long it remains one. See [`burst_remaining`].
+    pub burst_remaining: Option<Duration>,
+}
+
+/// Returns how long a mark remains a burst, or `None` if it is none. It lists `occurrence_count`
+/// occurrences that have not expired, and the first of them expires in `first_expiry_in`.
+pub fn burst_remaining(occurrence_count: usize, first_expiry_in: Duration) -> Option<Duration> {
+    let remaining = first_expiry_in.saturating_sub(DEFAULT_KEEP.saturating_sub(BURST_WINDOW));
+
+    // Runs that lie far in the future had a wrong clock, and must not stop the job until then.
+    let is_recent = !remaining.is_zero() && remaining <= BURST_WINDOW * 2;
+    (occurrence_count >= MAX_OCCURRENCES && is_recent).then_some(remaining)
 }
 
 /// The newest successful run of a job. For display only.
@@ -97,7 +119,7 @@ pub enum MarkResponse {
 }
 
 /// The first 128 bits of the SHA-256 hash of an occurrence's name. A mark stores these instead of
-/// the names, so that a full mark takes about 3 kB.
+/// the names, so that a full mark takes about 13 kB.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Debug)]
 pub struct OccurrenceDigest(u128);
 
@@ -168,6 +190,13 @@ impl<const MAX: usize> OccurrenceList<MAX> {
         self.valid_at(wall_ms).next().is_some()
     }
 
+    /// Returns the time until the first of the entries that are valid at `wall_ms` expires.
+    pub fn first_expiry_in(&self, wall_ms: i64) -> Option<Duration> {
+        let expiries = self.0.iter().map(|&ListEntry(_, until_ms)| until_ms);
+        let first_ms = expiries.filter(|&until_ms| wall_ms < until_ms).min()?;
+        Some(Duration::from_millis(first_ms.abs_diff(wall_ms)))
+    }
+
     /// Returns the entries that are valid at `wall_ms`, newest first.
     pub fn valid_at(&self, wall_ms: i64) -> impl Iterator<Item = OccurrenceDigest> {
         let entries = self.0.iter();
@@ -180,7 +209,31 @@ impl<const MAX: usize> OccurrenceList<MAX> {
 mod tests {
     use super::*;
 
-    /// Digests are stored for 400 days, so they must not change between versions.
+    #[test]
+    fn a_burst_is_a_full_mark_of_recent_runs_with_the_default_keep() {
+        let minutes = Duration::from_mins;
+        let aged = |age| DEFAULT_KEEP.saturating_sub(minutes(age));
+
+        for (count, first_expiry_in, expected) in [
+            (MAX_OCCURRENCES, aged(0), Some(minutes(15))),
+            (MAX_OCCURRENCES, aged(14), Some(minutes(1))),
+            (MAX_OCCURRENCES, aged(15), None),
+            (MAX_OCCURRENCES - 1, aged(0), None),
+            (MAX_OCCURRENCES, minutes(5), None),
+            // The clock was set back.
+            (
+                MAX_OCCURRENCES,
+                DEFAULT_KEEP + minutes(1),
+                Some(minutes(16)),
+            ),
+            (MAX_OCCURRENCES, DEFAULT_KEEP + minutes(16), None),
+        ] {
+            let remaining = burst_remaining(count, first_expiry_in);
+            assert_eq!(remaining, expected, "{count}, {first_expiry_in:?}");
+        }
+    }
+
+    /// Digests are stored for a century, so they must not change between versions.
     #[test]
     fn a_digest_is_the_first_half_of_the_sha_256_hash() {
         // The test vector of FIPS 180-2, appendix B.1.

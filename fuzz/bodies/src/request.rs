@@ -4,7 +4,10 @@ use std::fmt::Display;
 
 use pawl_sidecar::api::{
     body,
-    fields::{AcquireBody, BreakBody, ForgetQuery, KeysQuery, ListQuery, ReleaseQuery, RenewBody},
+    fields::{
+        AcquireBody, BreakBody, ForgetQuery, KeysQuery, ListQuery, ReleaseQuery, RenewBody,
+        RunQuery,
+    },
     query,
 };
 
@@ -18,6 +21,7 @@ pub fn request(input: &[u8]) {
     let text = String::from_utf8_lossy(input);
     check_error(query::parse::<ReleaseQuery>(&text));
     check_error(query::parse::<ForgetQuery>(&text));
+    check_error(query::parse::<RunQuery>(&text));
     check_error(query::parse::<KeysQuery>(&text));
     check_error(query::parse::<ListQuery>(&text));
 }

@@ -97,6 +97,8 @@ codes! {
     DuplicateField = UNPROCESSABLE_ENTITY "duplicate_field" "The body has a duplicate field",
     /// The `Idempotency-Key` was already used for a different request.
     IdempotencyMismatch = UNPROCESSABLE_ENTITY "idempotency_mismatch" "The Idempotency-Key was already used for a different request",
+    /// The key's mark is full of recent runs, and the `once` run has no `keep`.
+    TooManyOccurrences = UNPROCESSABLE_ENTITY "too_many_occurrences" "The key has too many recent occurrences",
     /// The key is held, or closed for another reason, which the response names.
     Held = LOCKED "held" "The key is busy",
     /// A limit of the sidecar or of the policy has been reached.

@@ -94,6 +94,10 @@ fn call_handler(
             acquire::start(api, verb, policy()?, Some(key()?), request)
         }
         ApiVerb::AcquireMultiple => acquire::start(api, verb, policy()?, None, request),
+        ApiVerb::InspectRun => {
+            let query = query::parse(request.query)?;
+            Ok(lock::inspect_run(api, policy()?, key()?, query))
+        }
         ApiVerb::Forget => {
             let query = query::parse(request.query)?;
             Ok(lock::forget(api, policy()?, key()?, query))

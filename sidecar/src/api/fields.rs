@@ -85,6 +85,15 @@ pub struct ReleaseQuery {
     pub(super) gave_up: bool,
 }
 
+/// The query of a request for the state of a run.
+#[derive(Debug, Default, Deserialize)]
+#[serde(default, deny_unknown_fields)]
+pub struct RunQuery {
+    /// The name of the run, unless the key itself names it.
+    #[serde(deserialize_with = "occurrence")]
+    pub(super) occurrence: Option<Occurrence>,
+}
+
 /// The query of a request to forget a mark.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]

@@ -93,6 +93,7 @@ impl ApiLimits {
         let max = match verb {
             ApiVerb::Renew | ApiVerb::Release | ApiVerb::GetLease | ApiVerb::Break => return Ok(()),
             ApiVerb::Inspect
+            | ApiVerb::InspectRun
             | ApiVerb::ListKeys
             | ApiVerb::Overview
             | ApiVerb::OverviewOfAll

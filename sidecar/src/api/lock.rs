@@ -9,7 +9,7 @@ use super::{
     ApiState,
     body::BodyError,
     error::ApiError,
-    fields::{BreakBody, ForgetQuery},
+    fields::{BreakBody, ForgetQuery, RunQuery},
     response::Response,
     route::ApiVerb,
     step::NextStep,
@@ -66,6 +66,24 @@ pub(super) fn inspect(api: &ApiState, policy: Rc<Policy>, key: Key) -> NextStep 
             large_response_permit,
             ..Response::json(body)
         })
+    }))
+}
+
+/// `GET /v1/once/{policy}/{key}`: returns whether a run is done, without starting it.
+pub(super) fn inspect_run(
+    api: &ApiState,
+    policy: Rc<Policy>,
+    key: Key,
+    RunQuery { occurrence }: RunQuery,
+) -> NextStep {
+    let engine = api.engine.clone();
+    NextStep::Cancellable(Box::pin(async move {
+        let occurrence = occurrence.unwrap_or_default();
+        let mark = engine
+            .inspect_mark(&policy, &key, Some(&occurrence))
+            .await?;
+        let body = view::render_run(policy.name(), &key, &occurrence, mark.as_ref());
+        Ok(Response::json(body))
     }))
 }
 

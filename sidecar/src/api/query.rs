@@ -1,4 +1,4 @@
-//! Strict parsing of query strings. Only the two `DELETE` verbs and the lists have parameters.
+//! Strict parsing of query strings. Only a few verbs have parameters.
 
 use pawl_lock::name::percent;
 use serde::de::DeserializeOwned;

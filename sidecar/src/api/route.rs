@@ -17,6 +17,8 @@ pub enum ApiVerb {
     AcquireMultiple,
     /// Acquire the key in the path, unless its mark lists the occurrence as done.
     Once,
+    /// Get whether a run of the key in the path is done.
+    InspectRun,
     /// Remove the mark of the key in the path.
     Forget,
     /// Get the holders of a key.
@@ -89,7 +91,12 @@ impl ApiVerb {
     pub(super) const fn has_query(self) -> bool {
         matches!(
             self,
-            Self::Release | Self::Forget | Self::ListKeys | Self::Overview | Self::OverviewOfAll
+            Self::Release
+                | Self::InspectRun
+                | Self::Forget
+                | Self::ListKeys
+                | Self::Overview
+                | Self::OverviewOfAll
         )
     }
 }
@@ -98,8 +105,8 @@ impl<'a> Route<'a> {
     /// Matches a path against the API's patterns. Returns `None` if the path is unknown.
     pub fn parse(method: &str, path: &'a str) -> Option<Self> {
         use ApiVerb::{
-            Acquire, AcquireMultiple, Break, Forget, GetLease, Inspect, ListKeys, Once, Overview,
-            OverviewOfAll, Release, Renew, Version, WatchLease,
+            Acquire, AcquireMultiple, Break, Forget, GetLease, Inspect, InspectRun, ListKeys, Once,
+            Overview, OverviewOfAll, Release, Renew, Version, WatchLease,
         };
 
         let mut segments = path.strip_prefix("/v1/")?.splitn(3, '/');
@@ -126,7 +133,7 @@ impl<'a> Route<'a> {
             ("keys", None) => ("/v1/keys/{policy}", &[("GET", ListKeys)]),
             ("once", Some(_)) => (
                 "/v1/once/{policy}/{key}",
-                &[("POST", Once), ("DELETE", Forget)],
+                &[("GET", InspectRun), ("POST", Once), ("DELETE", Forget)],
             ),
             ("breaks", Some(_)) => ("/v1/breaks/{policy}/{key}", &[("POST", Break)]),
             ("leases", None) => (

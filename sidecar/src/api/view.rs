@@ -4,8 +4,11 @@ use std::time::Duration;
 
 use pawl_kit::clock::WallTime;
 use pawl_lock::{
-    BackendError, FencingToken, Instant, Key, LossReason, Owner, PolicyName, backend::BusyReason,
-    breaks::BrokenLease, lease::RenewMode, mark::LastSuccess,
+    BackendError, FencingToken, Instant, Key, LossReason, Occurrence, Owner, PolicyName,
+    backend::BusyReason,
+    breaks::BrokenLease,
+    lease::RenewMode,
+    mark::{LastSuccess, Mark},
 };
 use serde::Serialize;
 use serde_json::{Value, json};
@@ -137,6 +140,25 @@ fn put_holder(json: &mut JsonWriter, holder: &HolderInfo, now: WallTime) {
     json.put_some("since", holder.held_for.map(|time| now.minus(time)));
     json.put_some("heldForMs", holder.held_for.map(millis));
     json.put_some("expiresInMs", holder.expires_in.map(millis));
+}
+
+/// Renders whether a run is done, given the mark that was read for its occurrence.
+pub(super) fn render_run(
+    policy: &PolicyName,
+    key: &Key,
+    occurrence: &Occurrence,
+    mark: Option<&Mark>,
+) -> Vec<u8> {
+    write_object(|json| {
+        json.put("policy", policy.as_str());
+        json.put("key", key.as_str());
+        json.put("occurrence", occurrence.as_str());
+        json.put("done", mark.is_some_and(|mark| mark.is_done));
+        json.put_some(
+            "lastSuccess",
+            mark.map(|mark| success_json(&mark.last_success)),
+        );
+    })
 }
 
 /// Describes a successful run, for an inspection and for the error `already_done`.

@@ -6,7 +6,7 @@ use pawl_lock::{
     BackendError, FencingToken, Key, LossReason, Occurrence, PolicyName,
     backend::{BusyReason, RetryAdvice},
     breaks::ReportedLease,
-    mark::LastSuccess,
+    mark::{BURST_WINDOW, LastSuccess, MAX_OCCURRENCES},
     permit::PermitCount,
 };
 
@@ -133,6 +133,19 @@ pub enum EngineError {
         occurrence: Occurrence,
         /// The details of the run that succeeded. The mark has them only for its newest run.
         run: Option<LastSuccess>,
+    },
+    /// The run has no `keep`, and the key's mark is a burst, from which it would drop a recent run.
+    #[error(
+        "did not start the run: the key {key} remembers only {MAX_OCCURRENCES} occurrences, and \
+         all of them ran in the last {} minutes, so one could run twice; give each item, such as \
+         a tenant or a message, a key of its own, or if old runs may be forgotten, set keep",
+        BURST_WINDOW.as_secs() / 60
+    )]
+    TooManyOccurrences {
+        /// The key, which names the job.
+        key: Key,
+        /// How long the mark remains a burst.
+        retry_after: Duration,
     },
     /// The backend did not remove a mark, because it did not have the hold that was acquired for
     /// that purpose. Some nodes of a Redlock backend may have removed it.

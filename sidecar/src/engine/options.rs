@@ -5,6 +5,7 @@ use std::time::Duration;
 use pawl_lock::{
     Key, Occurrence, Owner, Ttl,
     lease::{LockMode, RenewMode},
+    mark::DEFAULT_KEEP,
     permit::PermitCount,
 };
 
@@ -16,7 +17,7 @@ pub const MAX_KEYS: usize = 64;
 /// The shortest `keep` that a caller may request.
 const MIN_KEEP: Duration = Duration::from_millis(1);
 
-/// The default and the longest `keep` of a run with an occurrence. It covers a yearly job.
+/// The longest `keep` that a run with an occurrence may request. It covers a yearly job.
 const MAX_KEEP: Duration = Duration::from_hours(400 * 24);
 
 /// The longest `keep` of a run without an occurrence, in days. Each such run typically has a key of
@@ -66,16 +67,20 @@ pub struct AcquireOptions {
 pub struct OnceOptions {
     /// The name of the run. It is empty if the key itself names the run.
     pub occurrence: Occurrence,
-    /// How long the occurrence counts as done after its success. With an occurrence, the default
-    /// and the maximum are 400 days. Without one, it must be set, and is at most 30 days.
+    /// How long the occurrence counts as done after its success, if it stays among the key's last
+    /// 256. With an occurrence, it is at most 400 days, and a century if it is not set. Without
+    /// one, it must be set, and is at most 30 days.
     pub keep: Option<Duration>,
 }
 
 impl OnceOptions {
     /// Validates `keep`, and fills in its default.
     pub(super) fn resolve_keep(&self) -> Result<Duration, EngineError> {
-        // The default exceeds the limit for a run without an occurrence, which makes it required.
-        check_keep(&self.occurrence, self.keep.unwrap_or(MAX_KEEP))
+        match self.keep {
+            None if !self.occurrence.is_empty() => Ok(DEFAULT_KEEP),
+            // The default exceeds the limit for a run without an occurrence, so it is required.
+            keep => check_keep(&self.occurrence, keep.unwrap_or(DEFAULT_KEEP)),
+        }
     }
 }
 

@@ -84,8 +84,15 @@ fn record_runs(sidecar: &TestSidecar, record: &mut impl FnMut(&str, HttpResponse
         "key with a mark",
         sidecar.call("GET", "/v1/locks/p/job", ""),
     );
+    let lookup = format!("{job}?occurrence=monday");
+    record("run", sidecar.call("GET", &lookup, ""));
     record("once without keep", sidecar.call("POST", job, ""));
     record("forget", sidecar.call("DELETE", job, ""));
+
+    for number in 0..256 {
+        succeed(&format!(r#"{{"occurrence":"{number}"}}"#));
+    }
+    record("too_many_occurrences", sidecar.call("POST", job, &newest));
 }
 
 /// Records the responses of the successful calls, and of the conflicts that they cause.

@@ -44,6 +44,94 @@ fn assert_invalid_field(response: &HttpResponse, field: &str, detail: &str) {
     assert!(actual.contains(detail), "{actual}");
 }
 
+/// Returns the state of a run. `query` selects it.
+fn inspect_run(sidecar: &TestSidecar, query: &str) -> Value {
+    let response = sidecar.call("GET", &format!("{JOB}{query}"), "");
+    assert_eq!(response.status, 200, "{response:?}");
+    response.json()
+}
+
+fn numbered_run(number: usize) -> Value {
+    json!({"occurrence": number.to_string()})
+}
+
+#[test]
+fn a_repeated_loop_over_256_occurrences_runs_none_again() {
+    let sidecar = TestSidecar::start();
+    for number in 0..256 {
+        succeed(&sidecar, &numbered_run(number));
+    }
+
+    let refusal = start_run(&sidecar, &numbered_run(256));
+    assert_eq!(refusal.status, 422);
+    let problem = refusal.json();
+    assert_eq!(problem["code"], "too_many_occurrences");
+    let retry_after_ms = problem["retryAfterMs"].as_u64().unwrap();
+    assert!((600_000..=900_000).contains(&retry_after_ms), "{problem}");
+    for remedy in ["a key of its own", "set keep"] {
+        assert!(problem["detail"].as_str().unwrap().contains(remedy));
+    }
+    sidecar.wait_for_log(r#"reason="too_many_occurrences""#);
+
+    for number in 0..256 {
+        assert_eq!(start_run(&sidecar, &numbered_run(number)).status, 409);
+    }
+
+    // A run with `keep` takes the place of the oldest one, and ends the burst.
+    succeed(&sidecar, &json!({"occurrence": "kept", "keep": "9600h"}));
+    succeed(&sidecar, &numbered_run(0));
+}
+
+#[test]
+fn a_waiter_is_refused_if_the_mark_has_filled_meanwhile_and_leaves_the_key_free() {
+    let sidecar = TestSidecar::start();
+    for number in 1..256 {
+        succeed(&sidecar, &numbered_run(number));
+    }
+    let last = start_run(&sidecar, &numbered_run(256)).json();
+
+    let mut waiter = sidecar.connect();
+    let accept = "Accept: text/event-stream\r\n";
+    let body = r#"{"occurrence":"next","wait":"30s","minHold":"1s","maxHold":"2s"}"#;
+    waiter.send(format_request("POST", JOB, accept, body));
+    waiter.read_until(b"event: queued");
+    assert_eq!(release(&sidecar, &last, "done=true").status, 204);
+
+    waiter.read_until(b"event: failed");
+    let problem = waiter.read_until(b"\n\n");
+    for field in [r#""code":"too_many_occurrences""#, "retryAfterMs"] {
+        assert!(problem.contains(field), "{problem}");
+    }
+    sidecar.acquire("p/job", "");
+}
+
+#[test]
+fn a_run_is_looked_up_without_starting_it() {
+    let sidecar = TestSidecar::start();
+    let unknown = json!({"policy": "p", "key": "job", "occurrence": "a&b", "done": false});
+    assert_eq!(inspect_run(&sidecar, "?occurrence=a%26b"), unknown);
+
+    // Neither the look-up nor the run in progress keeps the other out.
+    let grant = start_run(&sidecar, &json!({"occurrence": "a&b"})).json();
+    assert_eq!(inspect_run(&sidecar, "?occurrence=a%26b"), unknown);
+    assert_eq!(release(&sidecar, &grant, "done=true").status, 204);
+    succeed(&sidecar, &json!({"keep": "1h"}));
+
+    for (query, is_done) in [
+        ("?occurrence=a%26b", true),
+        ("?occurrence=a", false),
+        ("", true),
+    ] {
+        let run = inspect_run(&sidecar, query);
+        assert_eq!(run["done"], is_done, "{query}");
+        assert_eq!(run["lastSuccess"]["occurrence"], "");
+    }
+    for query in ["?occurrence=", "?wait=1s"] {
+        let response = sidecar.call("GET", &format!("{JOB}{query}"), "");
+        assert_eq!(response.problem_code(), "invalid_parameter");
+    }
+}
+
 #[test]
 fn the_newest_run_is_described_in_the_refusal_and_in_an_inspection() {
     let sidecar = TestSidecar::start();
@@ -157,7 +245,7 @@ fn forgetting_takes_the_lock_and_lets_the_occurrence_run_again() {
 }
 
 #[test]
-fn forgetting_is_subject_to_the_policy() {
+fn forgetting_and_looking_up_are_subject_to_the_policy() {
     let narrow = DEFAULT_POLICY.replace("'**'", "'a/*'");
     let guarded = format!("{DEFAULT_POLICY}sidecar: {{auth: Token}}\n");
     let sidecar = TestSidecar::start_with(&[("p", &narrow), ("guarded", &guarded)], |command| {
@@ -172,6 +260,13 @@ fn forgetting_is_subject_to_the_policy() {
         ("p/a/b", r#"{"occurrence":"v42"}"#, "malformed_request"),
     ] {
         let response = sidecar.call("DELETE", &format!("/v1/once/{path}"), body);
+        assert_eq!(response.problem_code(), code, "{path}");
+    }
+    for (path, code) in [
+        ("p/job", "key_not_allowed"),
+        ("guarded/job", "unauthorized"),
+    ] {
+        let response = sidecar.call("GET", &format!("/v1/once/{path}?occurrence=v42"), "");
         assert_eq!(response.problem_code(), code, "{path}");
     }
 }

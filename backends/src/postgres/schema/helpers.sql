@@ -86,13 +86,12 @@ $$;
 
 -- Encodes a holder for a response. Returns null if there is no owner.
 --
--- p_token is the hold's first fencing token. A sidecar that takes no blocks gets its millisecond.
+-- p_token is the hold's first fencing token.
 CREATE OR REPLACE FUNCTION "pawl".holder(
   p_owner text, p_shared boolean, p_token bigint, p_held_for interval, p_left interval, p_idle boolean, p_reason text
 ) RETURNS json LANGUAGE sql STABLE AS $$
   SELECT CASE WHEN p_owner IS NOT NULL THEN json_build_array(
-    p_owner, p_shared, CASE WHEN current_setting('pawl.takes_blocks', true) = 'on' THEN p_token ELSE p_token / 1024 END,
-    "pawl".milliseconds(p_held_for), "pawl".milliseconds(p_left), p_idle, p_reason) END
+    p_owner, p_shared, p_token, "pawl".milliseconds(p_held_for), "pawl".milliseconds(p_left), p_idle, p_reason) END
 $$;
 
 -- Lists all current holds, for administrators. fencing_token is that of a hold's first lease, as

@@ -50,7 +50,7 @@ pub async fn a_hold_shows_its_host_beside_any_owner(cx: &CaseContext) {
     }
 }
 
-/// A key goes back and forth between sidecars with a host and one without, as an older version is.
+/// A key goes back and forth between sidecars with a host and one without.
 /// Each waits for it first or takes it when it is free.
 pub async fn a_hold_never_shows_the_host_of_an_earlier_one(cx: &CaseContext) {
     let new = cx.sidecar_on("web-1").await;

@@ -7,7 +7,7 @@ use pawl_lock::{
     Deadline, Key,
     backend::{AcquireRequest, ReleaseRequest, RenewResponse},
     lease::LockMode,
-    mark::{MAX_OCCURRENCES, MarkChange, MarkRequest, MarkResponse},
+    mark::{BURST_WINDOW, DEFAULT_KEEP, MAX_OCCURRENCES, MarkChange, MarkRequest, MarkResponse},
 };
 use tokio::time::{Instant, sleep};
 
@@ -19,7 +19,7 @@ use crate::{
     },
 };
 
-/// The longest time for which the API keeps an occurrence.
+/// The longest `keep` that a caller can set.
 const LONG_KEEP: Duration = Duration::from_hours(400 * 24);
 
 /// Waits until the server has processed the sidecar's earlier calls. On Redlock, those return once
@@ -61,7 +61,7 @@ pub async fn a_mark_outlasts_its_hold_and_plain_locks_ignore_it(cx: &CaseContext
     let token = a.expect_granted(&hold).await.token;
     assert_eq!(b.read_mark(&key).await, None);
 
-    let request = done_request(&hold, token, name, LONG_KEEP);
+    let request = done_request(&hold, token, name, DEFAULT_KEEP);
     a.expect_applied(&request).await;
 
     let mark = b.read_mark(&key).await.expect("the key has a mark");
@@ -173,6 +173,39 @@ pub async fn a_mark_lists_the_last_occurrences(cx: &CaseContext) {
 
     for (name, is_done) in [("0", false), ("1", true), ("2", false), ("3", true)] {
         assert_eq!(b.is_done(&key, name).await, is_done, "{name}");
+    }
+}
+
+/// A full mark is a burst while all of its runs have the default `keep`, and are recent. The time
+/// that remains also shows that the server has stored the century exactly.
+pub async fn a_full_mark_of_recent_runs_is_a_burst(cx: &CaseContext) {
+    let [a, b] = cx.sidecars().await;
+    let (key, hold, token) = cx.hold_new_key(&a).await;
+    let add = async |number: usize, keep| {
+        let request = done_request(&hold, token, &number.to_string(), keep);
+        a.expect_applied(&request).await;
+    };
+    let burst_remaining = async || {
+        wait_for_all_nodes(&a, &key).await;
+        b.read_mark(&key).await.expect("a mark").burst_remaining
+    };
+
+    wait_for_all_nodes(&a, &key).await;
+    for number in 1..MAX_OCCURRENCES {
+        add(number, DEFAULT_KEEP).await;
+    }
+    assert_eq!(burst_remaining().await, None);
+
+    // The oldest run counts, wherever it is listed. A shorter `keep` looks like an older run.
+    let minutes = Duration::from_mins;
+    for (age, expected) in [(0, BURST_WINDOW), (10, minutes(5))] {
+        add(0, DEFAULT_KEEP.saturating_sub(minutes(age))).await;
+        let remaining = burst_remaining().await.expect("the mark is a burst");
+        assert!(remaining.abs_diff(expected) < LONG_TTL, "{remaining:?}");
+    }
+    for keep in [DEFAULT_KEEP.saturating_sub(minutes(16)), LONG_KEEP] {
+        add(0, keep).await;
+        assert_eq!(burst_remaining().await, None);
     }
 }
 

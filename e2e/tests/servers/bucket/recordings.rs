@@ -9,7 +9,10 @@ use pawl_e2e::{
 use serde_json::{Value, json};
 
 use super::spawn_backend;
-use crate::scenarios::recordings::{RawValues, RecordedServer};
+use crate::scenarios::{
+    full_records::assert_full_mark_fits_beside_full_queue,
+    recordings::{RawValues, RecordedServer},
+};
 
 impl RecordedServer for BucketServer {
     const NAME: &str = "bucket";
@@ -49,6 +52,11 @@ impl RecordedServer for BucketServer {
 /// Returns the path of an object, in the encoding over which the server checks the signature.
 fn object_path(name: &str) -> String {
     format!("/{}", name.replace(',', "%2C"))
+}
+
+#[tokio::test]
+async fn a_full_mark_fits_beside_a_full_queue() {
+    assert_full_mark_fits_beside_full_queue(&BucketServer::minio(None)).await;
 }
 
 mod essential {

@@ -6,7 +6,10 @@ use pawl_e2e::{harness::BackendHandle, server::etcd::EtcdServer};
 use serde_json::{Value, json};
 
 use super::fixture::{config, spawn_backend};
-use crate::scenarios::recordings::{RawValues, RecordedServer};
+use crate::scenarios::{
+    full_records::assert_full_mark_fits_beside_full_queue,
+    recordings::{RawValues, RecordedServer},
+};
 
 impl RecordedServer for EtcdServer {
     const NAME: &str = "etcd";
@@ -52,6 +55,11 @@ impl RecordedServer for EtcdServer {
             self.call("kv/put", &put).await;
         }
     }
+}
+
+#[tokio::test]
+async fn a_full_mark_fits_beside_a_full_queue() {
+    assert_full_mark_fits_beside_full_queue(&EtcdServer::start()).await;
 }
 
 mod essential {

@@ -15,6 +15,7 @@ scenario_tests!("etcd":
     permits::permits_conform,
     edits::edits_cost_no_lease_and_refuse_no_acquire,
     lists::any_host_lists_the_keys_of_another,
+    marks::another_version_reads_and_writes_a_full_mark,
     lists::a_sharer_sees_the_sharers_of_another_sidecar,
 );
 

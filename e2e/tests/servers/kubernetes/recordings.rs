@@ -11,19 +11,27 @@ use pawl_backends::kubernetes::KubernetesConfig;
 use pawl_e2e::{harness::BackendHandle, server::kubernetes::ApiAccount};
 use pawl_lock::{Namespace, PolicyName};
 use serde_json::{Value, json};
+use tokio::sync::{Mutex, MutexGuard};
 
 use super::fixture::{config, shared_server, sidecar_permissions, spawn_backend};
-use crate::scenarios::recordings::{RawValues, RecordedServer};
+use crate::scenarios::{
+    full_records::assert_full_mark_fits_beside_full_queue,
+    recordings::{RawValues, RecordedServer},
+};
 
 /// The policy's namespace on the shared server.
 struct LeaseNamespace {
     account: ApiAccount,
     leases: Api<Lease>,
+    _exclusive_use: MutexGuard<'static, ()>,
 }
 
 impl LeaseNamespace {
-    /// Creates the namespace, or deletes the Leases of the previous recording from it.
+    /// Creates the namespace, or deletes the Leases of the previous test from it.
     async fn empty() -> Self {
+        static IN_USE: Mutex<()> = Mutex::const_new(());
+        let exclusive_use = IN_USE.lock().await;
+
         let server = shared_server();
         let (name, _) = Self::POLICY;
         let permissions = sidecar_permissions();
@@ -32,7 +40,11 @@ impl LeaseNamespace {
         let leases = Api::<Lease>::namespaced(server.client(), name);
         let (options, all) = (DeleteParams::default(), ListParams::default());
         leases.delete_collection(&options, &all).await.unwrap();
-        Self { account, leases }
+        Self {
+            account,
+            leases,
+            _exclusive_use: exclusive_use,
+        }
     }
 }
 
@@ -77,6 +89,11 @@ impl RecordedServer for LeaseNamespace {
             self.leases.patch(name, &options, &patch).await.unwrap();
         }
     }
+}
+
+#[tokio::test]
+async fn a_full_mark_fits_beside_a_full_queue() {
+    assert_full_mark_fits_beside_full_queue(&LeaseNamespace::empty().await).await;
 }
 
 mod essential {

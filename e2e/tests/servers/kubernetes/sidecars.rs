@@ -6,6 +6,7 @@ scenario_tests!("kubernetes":
     forced_exits::a_second_signal_frees_no_key,
     permits::permits_conform,
     lists::any_host_lists_the_keys_of_another,
+    marks::another_version_reads_and_writes_a_full_mark,
 );
 
 mod alone {

@@ -164,7 +164,7 @@ async fn a_missing_privilege_costs_neither_a_connection_nor_a_lease() {
     for mode in MODES {
         let (server, maintenance) = start_with_two_logins(mode).await;
         server.sql(
-            "ALTER ROLE old NOLOGIN; REVOKE EXECUTE ON FUNCTION pawl.read_mark FROM app, PUBLIC",
+            "ALTER ROLE old NOLOGIN; REVOKE EXECUTE ON FUNCTION pawl.inspect_mark FROM app, PUBLIC",
         );
 
         let job = format!("/v1/once/{POLICY_NAME}/job");

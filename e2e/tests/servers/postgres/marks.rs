@@ -7,6 +7,7 @@ use pawl_e2e::{
     harness::{LONG_TTL, acquire_request, done_request},
     server::postgres::{PostgresOptions, PostgresServer},
 };
+use pawl_lock::mark::DEFAULT_KEEP;
 
 use super::fixture::{AGE_FREE_KEYS, SCOPE, run_during_transaction, spawn_backend_at};
 
@@ -16,7 +17,7 @@ async fn a_mark_outlives_the_row_of_its_key_and_its_newest_occurrence() {
     let sidecar = spawn_backend_at(&server, PostgresMode::Row);
     let hold = acquire_request("job");
     let token = sidecar.expect_granted(&hold).await.token;
-    for (name, keep) in [("long", LONG_TTL), ("brief", Duration::from_millis(1))] {
+    for (name, keep) in [("long", DEFAULT_KEEP), ("brief", Duration::from_millis(1))] {
         let request = done_request(&hold, token, name, keep);
         sidecar.expect_applied(&request).await;
     }

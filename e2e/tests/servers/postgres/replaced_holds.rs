@@ -20,8 +20,7 @@ use pawl_lock::{
 };
 
 use super::fixture::{
-    EXTENDED, MODES, TRY_LOCK, acquire_sql, config_at, spawn_backend, spawn_backend_at,
-    start_server_with_schema, wait_for_holds,
+    EXTENDED, MODES, config_at, spawn_backend, spawn_backend_at, start_server_with_schema,
 };
 
 const EXPIRIES: &str = "SELECT expires_at FROM pawl.holds ORDER BY key";
@@ -154,20 +153,4 @@ async fn a_restored_hold_is_extended_only_in_its_original_database() {
     let moved = spawn_backend(config_at(&url, PostgresMode::Row));
     wait_for_pause(&moved).await;
     assert_not_extended(&moved, &holds).await;
-}
-
-/// A sidecar with revision 1 ignores unknown fields, and retries after the error `locked`.
-#[tokio::test]
-async fn an_earlier_sidecar_gets_an_error_that_it_knows() {
-    let former = start_server_with_schema();
-    assert_eq!(former.sql(&acquire_sql("k", 1, TRY_LOCK)), ["granted"]);
-    let primary = former.start_lagging_standby();
-    primary.promote();
-    wait_for_holds(&primary, 1).await;
-
-    let renew = "SELECT pawl.check_revision(1, pawl.renew_locks('s', json_build_array(\
-        json_build_object('key', key, 'hold', hold, 'token', token, 'shared', false, \
-        'ttl_ms', 60000, 'owner', 'me', 'fresh', false)), 60000))::json #>> '{0,error}' \
-        FROM pawl.locks";
-    assert_eq!(primary.sql(renew), ["locked"]);
 }

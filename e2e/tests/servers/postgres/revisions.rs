@@ -9,17 +9,24 @@ use pawl_e2e::{
         pgbouncer::PgBouncer,
         postgres::{PostgresOptions, PostgresServer},
     },
+    sidecar::{
+        SidecarProcess,
+        requests::{acquire, call},
+    },
 };
 use pawl_lock::backend::{BusyReason, CallOutcome, ErrorCategory};
 use tempfile::TempDir;
 
 use super::fixture::{
     MODES, as_user, assert_locking_works, config_at, during_transaction, expect_acquire_error,
-    grant_documented_rights, open_backend, start_server_with_schema,
+    grant_documented_rights, open_backend, spec, start_server_with_schema,
 };
+use crate::scenarios::marks::policy_dir;
 
 const EARLIER: i32 = SCHEMA_REVISION - 1;
 const LATER: i32 = SCHEMA_REVISION + 1;
+/// The revision of the previous release, which is the oldest that may use the schema.
+const PREVIOUS_RELEASE: i32 = 6;
 
 /// Returns the SQL of an imitated version with these two numbers.
 fn sql_of_revision(revision: i32, min_revision: i32) -> String {
@@ -221,6 +228,33 @@ async fn a_sidecar_that_is_too_old_gets_no_grant_on_any_connection() {
     );
 }
 
+/// Without `PAWL_OTHER_CHECKOUT`, both sidecars have this version.
+#[tokio::test]
+async fn another_version_keeps_its_lease_in_an_upgrade_and_restarts_on_the_new_schema() {
+    for mode in MODES {
+        let server = PostgresServer::start(PostgresOptions::default());
+        let policies = policy_dir(&spec(&server.url(), mode));
+        let mut other = SidecarProcess::start_other_version(&[], "other", policies.path()).await;
+        let (lease, _) = acquire(&other, "before", r#"{"wait":"10s"}"#).await;
+
+        let this = SidecarProcess::start_with_policy_dir(&[], "this", policies.path()).await;
+        acquire(&this, "new", r#"{"wait":"10s"}"#).await;
+        assert_eq!(installed_revision(&server), SCHEMA_REVISION);
+
+        let renewal = call(&other, "POST", &format!("{lease}/renew"), "").await;
+        assert_eq!(renewal.status, 200, "{renewal:?}");
+
+        other.restart().await;
+        let (_, token) = acquire(&other, "after", r#"{"wait":"10s"}"#).await;
+        assert_eq!(installed_revision(&server), SCHEMA_REVISION);
+
+        let seen = call(&this, "GET", &SidecarProcess::lock_path("after"), "").await;
+        assert_eq!(seen.body["fencingToken"], token, "{seen:?}");
+        let seen = call(&other, "GET", &SidecarProcess::lock_path("new"), "").await;
+        assert_eq!(seen.body["host"], "this", "{seen:?}");
+    }
+}
+
 mod essential {
     use pawl_e2e::samples::{FLOOR, read_and_rewrite_lock, read_samples};
 
@@ -260,7 +294,13 @@ mod essential {
             read_and_rewrite_lock(&sidecar, "held").await;
 
             let old_call = format!("SELECT pawl.check_revision({released}, 'served')");
-            assert_eq!(server.sql(&old_call), ["served"]);
+            match server.try_sql(&old_call) {
+                Ok(_) => assert!(released >= PREVIOUS_RELEASE, "{released} is still served"),
+                Err(error) => assert!(
+                    released < PREVIOUS_RELEASE && error.contains("supports revisions"),
+                    "{error}"
+                ),
+            }
         }
     }
 

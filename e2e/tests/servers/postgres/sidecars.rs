@@ -14,6 +14,7 @@ mod advisory {
     scenario_tests!("advisory":
         edits::edits_cost_no_lease_and_refuse_no_acquire,
         lists::any_host_lists_the_keys_of_another,
+        marks::another_version_reads_and_writes_a_full_mark,
         lists::a_sharer_sees_the_sharers_of_another_sidecar,
     );
 
@@ -45,6 +46,7 @@ mod row {
     scenario_tests!("row":
         edits::edits_cost_no_lease_and_refuse_no_acquire,
         lists::any_host_lists_the_keys_of_another,
+        marks::another_version_reads_and_writes_a_full_mark,
         lists::a_sharer_sees_the_sharers_of_another_sidecar,
         permits::permits_conform,
     );

@@ -13,12 +13,9 @@ use pawl_e2e::{
     },
 };
 use pawl_lock::{BackendToken, lease::LockMode};
-use serde_json::Value;
 use tokio::time::sleep;
 
-use super::fixture::{
-    SCOPE, config_at, during_transaction, open_backend, start_server_with_schema,
-};
+use super::fixture::{config_at, during_transaction, open_backend, start_server_with_schema};
 
 /// A time in the year 2096.
 const AHEAD: u64 = 4_000_000_000_000;
@@ -128,34 +125,6 @@ mod essential {
             let holder = sidecar.expect_busy(&writer).await.holder.unwrap();
             assert!(tokens.contains(&holder.token.unwrap()));
         }
-    }
-
-    /// Its role has no right to the new function, and it may share a pooled session with a new one.
-    #[tokio::test]
-    async fn an_older_sidecar_gets_whole_milliseconds() {
-        let server = start_server_ahead();
-        let last = take_three_holds(&server.url()).await[2];
-        server.sql(
-            "CREATE ROLE old; GRANT USAGE ON SCHEMA pawl TO old; \
-             GRANT SELECT, INSERT, UPDATE, DELETE ON ALL TABLES IN SCHEMA pawl TO old; \
-             REVOKE ALL ON FUNCTION pawl.next_block FROM PUBLIC",
-        );
-        let acquire = |hold: u32, is_shared: bool| -> Value {
-            let rows = server.sql(&format!(
-                "SET ROLE old; SET pawl.takes_blocks = ''; \
-                 SELECT pawl.acquire_any('={SCOPE}', 'k', '{hold:032}', 60000, false, 'me', 'c', \
-                 9000000000000000, {is_shared}, true, NULL, NULL, 0)"
-            ));
-            serde_json::from_str(&rows[0]).unwrap()
-        };
-
-        assert_eq!(acquire(1, true)["token"], last.millis() + 1);
-        assert_eq!(acquire(2, false)["holder"][2], last.millis() + 1);
-
-        let sidecar = open_backend(config_at(&server.url(), PostgresMode::Row));
-        let hold = acquire_request("k").with_mode(LockMode::Shared);
-        let next = sidecar.expect_granted(&hold).await.token;
-        assert_eq!(next.millis(), last.millis() + 2);
     }
 
     #[tokio::test]

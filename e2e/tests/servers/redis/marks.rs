@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pawl_e2e::harness::{LONG_TTL, done_request, forget_request};
-use pawl_lock::{FencingToken, backend::ErrorCategory};
+use pawl_lock::{FencingToken, backend::ErrorCategory, mark::DEFAULT_KEEP};
 
 use super::fixture::{attempt, open_backend_at, start_server};
 
@@ -19,6 +19,11 @@ async fn the_server_keeps_a_mark_until_its_last_occurrence_expires() {
     let long_keep = Duration::from_hours(400 * 24);
 
     for (request, lifetime) in [
+        (
+            done_request(&hold, token, "long", DEFAULT_KEEP),
+            DEFAULT_KEEP,
+        ),
+        (done_request(&hold, token, "short", MINUTE), DEFAULT_KEEP),
         (done_request(&hold, token, "long", long_keep), long_keep),
         (done_request(&hold, token, "short", MINUTE), long_keep),
         (done_request(&hold, token, "long", MINUTE * 5), MINUTE * 5),

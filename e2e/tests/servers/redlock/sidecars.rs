@@ -9,6 +9,7 @@ scenario_tests!("redlock":
     shared_keys::sidecars_that_take_turns_retain_nothing,
     edits::edits_cost_no_lease_and_refuse_no_acquire,
     lists::any_host_lists_the_keys_of_another,
+    marks::another_version_reads_and_writes_a_full_mark,
     lists::a_sharer_sees_the_sharers_of_another_sidecar,
 );
 

@@ -99,8 +99,6 @@ pub(crate) async fn assert_opens_whole<S: RecordedServer>(server: &S, recording:
         sidecar: server.open_backend(),
         order: S::ORDER,
     };
-    // Postgres reports hosts only to a sidecar that has one.
-    scene.sidecar.backend.set_host(&owner("web-3"));
 
     scene.assert_leases_and_waiter_are_seen().await;
     // A backend that looked for a heartbeat under another name would have written a placeholder.

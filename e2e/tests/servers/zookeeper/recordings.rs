@@ -5,7 +5,10 @@ use pawl_e2e::{harness::BackendHandle, server::zookeeper::ZookeeperServer};
 use serde_json::{Value, json};
 
 use super::fixture::{TICK, config, spawn_backend};
-use crate::scenarios::recordings::{RawValues, RecordedServer};
+use crate::scenarios::{
+    full_records::assert_full_mark_fits_beside_full_queue,
+    recordings::{RawValues, RecordedServer},
+};
 
 /// The default of a policy.
 const CHROOT: &str = "/pawl";
@@ -48,6 +51,11 @@ impl RecordedServer for ZookeeperServer {
         };
         self.run_cli_script(&values.iter().map(write).collect::<String>());
     }
+}
+
+#[tokio::test]
+async fn a_full_mark_fits_beside_a_full_queue() {
+    assert_full_mark_fits_beside_full_queue(&ZookeeperServer::start(TICK)).await;
 }
 
 mod essential {

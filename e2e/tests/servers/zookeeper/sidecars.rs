@@ -8,6 +8,7 @@ scenario_tests!("zookeeper":
     permits::permits_conform,
     edits::edits_cost_no_lease_and_refuse_no_acquire,
     lists::any_host_lists_the_keys_of_another,
+    marks::another_version_reads_and_writes_a_full_mark,
 );
 
 mod alone {

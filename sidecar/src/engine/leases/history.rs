@@ -137,6 +137,9 @@ impl History {
                 line.reason = Some(reason.as_str());
                 line.holder = holder.as_ref().map(|holder| (&holder.owner, holder.token));
             }
+            Some(EngineError::TooManyOccurrences { .. }) => {
+                line.reason = Some("too_many_occurrences");
+            }
             Some(EngineError::Backend { error, .. }) => {
                 line.backend_error = Some(self.format_error(error));
             }

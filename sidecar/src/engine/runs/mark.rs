@@ -5,7 +5,7 @@ use std::{rc::Rc, time::Duration};
 
 use pawl_lock::{
     Instant, Key, LossReason, Occurrence,
-    mark::{LastSuccess, MarkChange, MarkRequest, MarkResponse},
+    mark::{DEFAULT_KEEP, LastSuccess, Mark, MarkChange, MarkRequest, MarkResponse},
     slot::SlotEvent,
 };
 
@@ -53,7 +53,9 @@ impl Engine {
             hold: pending.hold,
             token: lease.grants[0].token,
             change: MarkChange::Add {
-                keep: check_keep(&pending.occurrence, keep.unwrap_or(pending.keep))?,
+                keep: keep.map_or(Ok(pending.keep), |keep| {
+                    check_keep(&pending.occurrence, keep)
+                })?,
                 occurrence: pending.occurrence.clone(),
                 owner: lease.owner.clone(),
             },
@@ -168,21 +170,36 @@ impl Engine {
         policy: &Policy,
         key: &Key,
     ) -> Result<Option<LastSuccess>, EngineError> {
+        let mark = self.inspect_mark(policy, key, None).await?;
+        Ok(mark.map(|mark| mark.last_success))
+    }
+
+    /// Returns a key's mark, which says whether `occurrence` is done, or `None` if the key has no
+    /// mark. This changes nothing at the backend, and is not retried.
+    ///
+    /// # Errors
+    /// Returns the same errors as [`Engine::inspect`].
+    pub async fn inspect_mark(
+        &self,
+        policy: &Policy,
+        key: &Key,
+        occurrence: Option<&Occurrence>,
+    ) -> Result<Option<Mark>, EngineError> {
         let backend = policy.serving_backend()?;
         backend.settings().check_key_or_base_allowed(key)?;
 
         let query = self.query(&backend.client, CallClass::New);
-        let mark = query.read_mark(key, None).await?;
-        Ok(mark.map(|mark| mark.last_success))
+        query.read_mark(key, occurrence).await
     }
 
-    /// Reads a key's mark, and returns the error for the caller of `occurrence` if that is done.
-    pub(crate) async fn check_done(
+    /// Reads a key's mark, and returns the error for a run that must not start: its occurrence is
+    /// done, or it has the default `keep` and the mark is a burst.
+    pub(super) async fn check_done(
         &self,
         backend: &Rc<PolicyBackend>,
         class: CallClass,
         key: &Key,
-        occurrence: &Occurrence,
+        (occurrence, keep): &(Occurrence, Duration),
         retry_until: Instant,
     ) -> Result<Option<EngineError>, EngineError> {
         let query = self.query(&backend.client, class);
@@ -191,12 +208,21 @@ impl Engine {
             .read_mark(key, Some(occurrence))
             .await?;
 
-        let done = mark.filter(|mark| mark.is_done);
-        Ok(done.map(|mark| EngineError::Done {
-            key: key.clone(),
-            occurrence: occurrence.clone(),
-            run: Some(mark.last_success).filter(|newest| newest.occurrence == *occurrence),
-        }))
+        Ok(match mark {
+            Some(mark) if mark.is_done => Some(EngineError::Done {
+                key: key.clone(),
+                occurrence: occurrence.clone(),
+                run: Some(mark.last_success).filter(|newest| newest.occurrence == *occurrence),
+            }),
+            Some(Mark {
+                burst_remaining: Some(retry_after),
+                ..
+            }) if *keep == DEFAULT_KEEP => Some(EngineError::TooManyOccurrences {
+                key: key.clone(),
+                retry_after,
+            }),
+            _ => None,
+        })
     }
 
     async fn change_mark(

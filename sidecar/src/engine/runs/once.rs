@@ -63,16 +63,16 @@ impl Engine {
         ))
     }
 
-    /// Acquires the lease of a run. Checks whether its occurrence is done before it queues, after
+    /// Acquires the lease of a run. Checks whether the mark lets it start before it queues, after
     /// the grant, and before a refusal. Stores its place in the queue in `place`, so that the
-    /// handle can report its position.
+    /// handle can report its position. `run` is its occurrence and its `keep`.
     async fn acquire_once(
         &self,
         policy: &Policy,
         key: Key,
         options: AcquireOptions,
         durations: AcquireDurations,
-        (occurrence, keep): (Occurrence, Duration),
+        run: (Occurrence, Duration),
         place: &Cell<Option<QueuePlace>>,
     ) -> AcquireResult {
         let started = self.clock().now();
@@ -83,7 +83,7 @@ impl Engine {
         // error is ignored here, because the acquire below waits for the backend or reports its own
         // error.
         let done = self
-            .check_done(&backend, CallClass::New, &key, &occurrence, started)
+            .check_done(&backend, CallClass::New, &key, &run, started)
             .await;
         // The policy may have changed during the call.
         backend = self.state().serving_backend(policy)?;
@@ -120,7 +120,7 @@ impl Engine {
                 };
                 // Without the mark, `held` could make the caller wait for a run that is done.
                 let done = self
-                    .check_done(&backend, CallClass::Admitted, &key, &occurrence, started)
+                    .check_done(&backend, CallClass::Admitted, &key, &run, started)
                     .await?;
                 return Err(done.unwrap_or(held));
             }
@@ -137,18 +137,13 @@ impl Engine {
             .deadline
             .instant()
             .min(started.saturating_add(durations.wait));
-        let check = self.check_done(
-            &backend,
-            CallClass::Admitted,
-            &key,
-            &occurrence,
-            retry_until,
-        );
+        let check = self.check_done(&backend, CallClass::Admitted, &key, &run, retry_until);
         if let Some(done) = check.await? {
             return Err(done);
         }
 
         // Deliver the lease, and remember what `mark_done` has to add to the mark.
+        let (occurrence, keep) = run;
         let now = self.clock().now();
         let claimed = self.state().claim_grant(now, granted, durations.min_hold)?;
         let granted = self.refresh_grant(claimed).await?;

@@ -10,6 +10,7 @@ use futures::future::join_all;
 use pawl_lock::{
     Occurrence,
     backend::{CallOutcome, ErrorCategory},
+    mark::{BURST_WINDOW, MAX_OCCURRENCES},
 };
 
 use super::harness::{
@@ -119,7 +120,7 @@ fn a_try_lock_checks_its_occurrence_again_before_it_is_refused() {
 }
 
 #[test]
-fn an_occurrence_is_done_for_400_days_unless_the_release_overrides_that() {
+fn an_occurrence_is_done_for_a_century_unless_the_release_overrides_that() {
     with_harness(SPEC, async |harness| {
         succeed(&harness, "default", None).await;
         succeed(&harness, "brief", Some(MILLISECOND)).await;
@@ -128,10 +129,34 @@ fn an_occurrence_is_done_for_400_days_unless_the_release_overrides_that() {
         harness.jump_clock(MILLISECOND);
         assert!(!is_done(&harness, "brief").await);
 
-        harness.jump_clock((DAY * 400).saturating_sub(MILLISECOND * 2));
+        harness.jump_clock((DAY * 36_500).saturating_sub(MILLISECOND * 2));
         assert!(is_done(&harness, "default").await);
         harness.jump_clock(MILLISECOND);
         assert!(!is_done(&harness, "default").await);
+    });
+}
+
+#[test]
+fn a_burst_is_refused_until_its_oldest_run_is_15_minutes_old() {
+    with_harness(SPEC, async |harness| {
+        let oldest_age = Duration::from_mins(5);
+        succeed(&harness, "0", None).await;
+        harness.jump_clock(oldest_age);
+        for number in 1..MAX_OCCURRENCES {
+            succeed(&harness, &number.to_string(), None).await;
+        }
+
+        let Err(EngineError::TooManyOccurrences { retry_after, .. }) = start(&harness, "new")
+        else {
+            panic!("the run should be refused");
+        };
+        assert_eq!(retry_after + oldest_age, BURST_WINDOW);
+        assert!(is_done(&harness, "0").await);
+
+        harness.jump_clock(retry_after.saturating_sub(MILLISECOND));
+        assert!(start(&harness, "new").is_err());
+        harness.jump_clock(MILLISECOND);
+        succeed(&harness, "new", None).await;
     });
 }
 

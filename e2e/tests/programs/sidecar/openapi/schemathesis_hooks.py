@@ -27,7 +27,8 @@ def filter_path_parameters(_context, parameters):
 
 @schemathesis.hook
 def filter_query(_context, query):
-    return not query or is_allowed(query.get("key"), 253)
+    query = query or {}
+    return is_allowed(query.get("key"), 253) and is_allowed(query.get("occurrence"), 128)
 
 
 @schemathesis.hook

@@ -103,13 +103,14 @@ impl Recording {
     pub(crate) fn moved_to_now(mut self) -> Self {
         const SEPARATORS: [char; 3] = [',', '}', ']'];
         let age_ms = self.age_ms();
-        // An occurrence expires after at most 400 days.
-        let times = self.started_ms - DAY_MS..self.started_ms + 401 * DAY_MS;
+        // An occurrence expires after at most 400 days, or after a century.
+        let is_time =
+            |time: i64| matches!((time - self.started_ms) / DAY_MS, 0..=400 | 36_499..=36_500);
 
         let move_time = |field: &str| {
             let value = field.trim_end_matches(SEPARATORS).rsplit(':').next();
             match value.and_then(|value| value.parse::<i64>().ok()) {
-                Some(time) if times.contains(&time) && !field.contains("token") => {
+                Some(time) if is_time(time) && !field.contains("token") => {
                     field.replace(&time.to_string(), &(time + age_ms).to_string())
                 }
                 _ => field.to_owned(),
