@@ -9,7 +9,7 @@ use serde_json::Value;
 use crate::{duration, show::plain_text};
 
 /// `EXIT_FAILURE` in `stdlib.h`.
-const EXIT_FAILURE: u8 = 1;
+pub(crate) const EXIT_FAILURE: u8 = 1;
 /// `EX_USAGE` in `sysexits.h`.
 pub(crate) const EXIT_USAGE: u8 = 64;
 /// `EX_UNAVAILABLE` in `sysexits.h`.

@@ -2,7 +2,7 @@
 
 use std::{cell::Cell, time::Duration};
 
-use pawl_lock::{Key, Occurrence, name::InvalidNameError};
+use pawl_lock::{Key, Occurrence};
 
 use crate::{
     duration,
@@ -13,27 +13,23 @@ use crate::{
 
 /// The options of `pawl forget`.
 #[derive(Debug, clap::Args)]
+#[command(group = clap::ArgGroup::new("runs").required(true))]
 pub(crate) struct ForgetOptions {
     /// How long to wait for a run that is in progress, before exiting with 75. At most the policy's
     /// acquire.maxWait
     #[arg(short, long, default_value = "0s", value_name = "DURATION", value_parser = duration::parse)]
     wait: Duration,
     /// Forget only this run, as --once-for or `pawl who` names it
-    #[arg(long, value_name = "NAME", value_parser = parse_occurrence)]
+    #[arg(long, value_name = "NAME", value_parser = crate::args::parse_any_occurrence, group = "runs")]
     occurrence: Option<Occurrence>,
+    /// Forget every run of the key, so that all of them can run again
+    #[arg(long, group = "runs")]
+    all: bool,
     /// The key of the job
     #[arg(value_parser = crate::args::parse_any_key)]
     key: Key,
     #[command(flatten)]
     sidecar: SidecarOptions,
-}
-
-/// Refuses an empty name, which usually comes from an unset variable.
-fn parse_occurrence(name: &str) -> Result<Occurrence, InvalidNameError> {
-    match name {
-        "" => Err(InvalidNameError::Empty),
-        name => name.parse(),
-    }
 }
 
 /// Executes `pawl forget`. It fails if there was nothing to forget, because the key, the occurrence

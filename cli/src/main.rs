@@ -90,10 +90,12 @@ fn execute(subcommand: CliCommand) -> Result<u8, CliError> {
         CliCommand::Who {
             key,
             permits,
+            occurrence,
             options,
-        } => match permits {
-            Some(count) => show::who_has_permits(&options, &key, count)?,
-            None => show::who(&options, &key)?,
+        } => match (permits, occurrence) {
+            (_, Some(occurrence)) => return show::show_run(&options, &key, &occurrence),
+            (Some(count), None) => show::who_has_permits(&options, &key, count)?,
+            (None, None) => show::who(&options, &key)?,
         },
         CliCommand::List { key, all, options } => {
             let invalid = |error| CliError::Usage(format!("invalid value for '[KEY]': {error}"));

@@ -3,7 +3,7 @@
 use std::{fmt::Display, iter, time::Duration};
 
 use pawl_lock::{
-    Key,
+    Key, Occurrence,
     invisible::is_invisible,
     permit::{PermitCount, SemaphoreKeys},
 };
@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use crate::{
     clock, duration,
-    error::CliError,
+    error::{CliError, EXIT_FAILURE},
     print_stdout,
     sidecar::{self, RESPONSE_TIMEOUT, SidecarClient},
 };
@@ -62,6 +62,38 @@ pub(crate) fn who(options: &ShowOptions, key: &Key) -> Result<(), CliError> {
     }
 
     options.print(&state, lines.join("\n"))
+}
+
+/// Prints whether a run is done, and returns the exit code that says so. If that is unknown, the
+/// error has another code.
+pub(crate) fn show_run(
+    options: &ShowOptions,
+    key: &Key,
+    occurrence: &Occurrence,
+) -> Result<u8, CliError> {
+    let sidecar = SidecarClient::new(&options.sidecar)?;
+    sidecar.report_location();
+    let name = sidecar::encode_key(occurrence.as_str());
+    let path = format!("{}?occurrence={name}", sidecar.key_path("once", key));
+    let run = sidecar.with_retries(|| sidecar.get(&path, RESPONSE_TIMEOUT))?;
+
+    let (state, exit_code) = match run["done"].as_bool() {
+        Some(true) => ("done", 0),
+        Some(false) => ("not done", EXIT_FAILURE),
+        None => {
+            let error = std::io::Error::other("the response is not from a Pawl sidecar");
+            return Err(sidecar.unreachable_error(error));
+        }
+    };
+
+    let [occurrence, key] = ["occurrence", "key"].map(|field| plain_text(&run[field]));
+    let mut lines = vec![format!("the occurrence {occurrence} of {key} is {state}")];
+    if let Some(success) = run.get("lastSuccess") {
+        lines.push(format!("last success: {}", describe_success(success)));
+    }
+
+    options.print(&run, lines.join("\n"))?;
+    Ok(exit_code)
 }
 
 /// Returns whether an inspection shows a key that would be granted.

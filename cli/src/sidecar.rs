@@ -453,6 +453,9 @@ impl<'a> SidecarClient<'a> {
                 let millis = problem["maxMs"].as_u64().unwrap_or_default();
                 CliError::AbovePolicyMaxHold(Duration::from_millis(millis))
             }
+            422 if problem["code"] == "too_many_occurrences" => {
+                CliError::Usage(format!("{detail} (--keep)"))
+            }
             422 => CliError::Usage(name_option(detail, &problem["field"])),
             408 | 429 | 500.. => CliError::from_outage(problem),
             _ => CliError::Usage(detail.into()),

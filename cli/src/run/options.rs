@@ -39,7 +39,8 @@ pub(crate) struct RunOptions {
     /// Skip the command if it has already succeeded for this name, such as a Job's name
     #[arg(long = "once-for", value_name = "NAME", value_parser = occurrence::parse_name, group = "once")]
     pub(super) occurrence: Option<Occurrence>,
-    /// How long --once-per and --once-for remember a success. Default and maximum: 400d
+    /// How long --once-per and --once-for remember a success, if it stays among the key's last
+    /// 256. At most 400d. Without this option, a century
     #[arg(long, value_name = "DURATION", value_parser = duration::parse, requires = "once")]
     pub(super) keep: Option<Duration>,
     /// Send the stop signal after this long, KILL after --kill-after, and exit with 124

@@ -80,8 +80,8 @@ fn who_shows_the_last_success_until_it_is_forgotten() {
 
     // Forgetting takes the lock.
     let _holder = fixture.start_holder("k", "");
-    fixture.pawl("forget k").assert_exit(EXIT_BUSY);
-    let mut forget = fixture.pawl("forget -w 50s k");
+    fixture.pawl("forget --all k").assert_exit(EXIT_BUSY);
+    let mut forget = fixture.pawl("forget --all -w 50s k");
     wait_until("it waits", || fixture.key_state()["waiters"] == 1);
     fixture.touch("go");
     forget.assert_exit_with(0, "forgot 2 occurrences of k");
@@ -89,7 +89,7 @@ fn who_shows_the_last_success_until_it_is_forgotten() {
 
     assert!(!fixture.pawl("who k").assert_exit(0).contains("success"));
     fixture
-        .pawl("forget k")
+        .pawl("forget --all k")
         .assert_exit_with(1, "k has no mark");
     fixture.run("--once-for v1 k", "exit 4").assert_exit(4);
 }

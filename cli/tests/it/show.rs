@@ -175,7 +175,8 @@ fn every_subcommand_escapes_its_key() {
     fixture
         .run(&format!("--once-for v1 {key}"), "true")
         .assert_exit(0);
-    output("forget");
+    output("who --occurrence v1");
+    output("forget --all");
     let (mut holder, _) = fixture.start_holder(&format!("--once-for v1 {key}"), "");
 
     assert!(output("who").starts_with(&format!("{key} is held")));
