@@ -16,9 +16,11 @@ use super::*;
 /// delays each response, so that the policy is reconciled before the report arrives.
 async fn run_fake_sidecar(listener: TcpListener, responses: &Cell<u32>) {
     let condition = |name: &str| json!({"type": name, "status": "True", "reason": "Fine"});
+    let policy = serde_json::from_value(memory_policy()).unwrap();
+    let hash = render::file_hash(&render::config_map(&policy, Some("u-1")));
     let body = json!({"identity": "app-1", "policies": [{
         "name": "payments", "namespace": "shop", "state": "Serving", "generation": 4, "observedGeneration": 4,
-        "conditions": [condition("Accepted"), condition("BackendReady")],
+        "hash": hash, "conditions": [condition("Accepted"), condition("BackendReady")],
     }]});
     let body = body.to_string();
     let length = body.len();
