@@ -11,12 +11,11 @@ use tokio::{
 use super::{
     harness::{BackendServers, NemesisHarness, PolicyEdit, SimulatedPod},
     overload::{SLOW_SERVER_BYTES_PER_SECOND, flood, wait_for_turn},
-    plan::{BackendSetup, CURRENT_SIDECAR, Fault, NO_SIDECAR, RoundPlan, SIDECAR_COUNT},
+    plan::{BackendSetup, Fault, NO_SIDECAR, RoundPlan, SIDECAR_COUNT},
     round::{LeakedLease, RoundContext, to_micros},
 };
 use crate::{
     history::{HistoryEvent, NO_LEASE},
-    programs::other_checkout,
     server::{
         etcd::EtcdServer,
         packets::{PacketDirection, PacketFilter},
@@ -42,12 +41,7 @@ impl NemesisHarness {
             // Prefer the sidecar of a leaked lease: its holder relies on the reported expiry
             // throughout the fault.
             let leaked = self.wait_for_leaked_lease(context, |_| true).await;
-            let sidecar = if fault == Fault::Overload && other_checkout().is_some() {
-                // Another version may lose its leases to a flood, with or without this one.
-                CURRENT_SIDECAR
-            } else {
-                leaked.map_or(index % SIDECAR_COUNT, |leaked| leaked.sidecar)
-            };
+            let sidecar = leaked.map_or(index % SIDECAR_COUNT, |leaked| leaked.sidecar);
 
             let began = context.now();
             if fault == Fault::DeleteKey {

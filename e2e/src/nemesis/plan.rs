@@ -164,8 +164,8 @@ impl RoundPlan {
             plan.faults.insert(plan.faults.len() / 2, Fault::GoIdle);
         }
 
-        // This one comes last, so that no failover hides its effect. Another version may never
-        // recover from it.
+        // This one comes last, so that no failover hides its effect. The previous release never
+        // recovers from it.
         if backend == BackendSetup::Cluster && other_checkout().is_none() {
             plan.faults.push(Fault::MoveServer);
         }
@@ -175,8 +175,8 @@ impl RoundPlan {
     /// Generates a round with a single fault that is allowed to break some guarantees: the servers
     /// lose data. Returns `None` if the backend has no such fault for this seed.
     pub fn lossy(backend: BackendSetup, seed: u64) -> Option<Self> {
-        // A Redlock node cannot tell a flush, and another version may not pause on Redis.
-        let after_loss = if backend == BackendSetup::Redlock || other_checkout().is_some() {
+        // A Redlock node cannot tell a flush.
+        let after_loss = if backend == BackendSetup::Redlock {
             GuaranteeLevel::Tokens
         } else {
             GuaranteeLevel::OneHolder
