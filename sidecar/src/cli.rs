@@ -23,11 +23,7 @@ use pawl_kit::{
 use pawl_lock::Owner;
 
 use crate::{
-    engine::{EngineLimits, OnTerm},
-    file_access::FileAccess,
-    pod::is_in_pod,
-    policy::PolicyTrust,
-    private,
+    engine::EngineLimits, file_access::FileAccess, pod::is_in_pod, policy::PolicyTrust, private,
 };
 use policy_source::PolicySourceArgs;
 
@@ -59,8 +55,8 @@ Examples:
     pawl-sidecar --check --policies policies --check-backends --secrets secrets
 
 Signals:
-  SIGTERM or SIGINT starts a drain: acquires fail with 503, leases end after --drain-timeout (see
-  --on-term), and the exit code is 0. A second signal terminates the process immediately.
+  SIGTERM or SIGINT starts a drain: acquires fail with 503, leases end after --drain-timeout, and
+  the exit code is 0. A second signal terminates the process immediately.
   SIGHUP reloads the policies, for file systems without change notifications.
   SIGUSR1 and SIGUSR2 are ignored.
 
@@ -189,8 +185,8 @@ pub struct Args {
         help_heading = "Operation"
     )]
     admin: Option<String>,
-    /// How long leases stay valid after SIGTERM before they are lost as `draining`. At most 1h; at
-    /// least 3s with --on-term release
+    /// How long leases stay valid after SIGTERM before they are lost as `draining`. At most 1h. A
+    /// lease with an event stream is released after its `lost` event, and any other one expires
     #[arg(
         long,
         env = "PAWL_DRAIN_TIMEOUT",
@@ -199,19 +195,6 @@ pub struct Args {
         help_heading = "Operation"
     )]
     drain_timeout: String,
-    /// What to do with leases that are still held after --drain-timeout. With `lapse`, they expire,
-    /// because the application may still be running; a lease with an event stream receives a `lost`
-    /// event and is then released. With `release`, leases of Efficiency policies are also released
-    /// if their owner has disconnected
-    #[arg(
-        long,
-        env = "PAWL_ON_TERM",
-        value_name = "MODE",
-        default_value = "lapse",
-        hide_possible_values = true,
-        help_heading = "Operation"
-    )]
-    on_term: OnTerm,
     /// Replace keys in the log with the first 16 digits of their SHA-256 hash, for keys that
     /// contain personal data. The debug log still shows the keys
     #[arg(long, env = "PAWL_HASH_KEYS", help_heading = "Operation")]
@@ -284,10 +267,8 @@ pub struct SidecarConfig {
     pub leader: Option<LeaderKey>,
     /// The address of the admin server.
     pub admin: SocketAddr,
-    /// How long leases stay valid after SIGTERM. [`OnTerm::Release`] raises it to at least 3 s.
+    /// How long leases stay valid after SIGTERM.
     pub drain_timeout: Duration,
-    /// What happens to the leases that remain after `drain_timeout`.
-    pub on_term: OnTerm,
     /// Whether warnings show the digests of keys instead of the keys.
     pub hash_keys: bool,
     /// The format of log lines.
@@ -347,7 +328,6 @@ impl TryFrom<Args> for SidecarConfig {
             leader,
             admin,
             drain_timeout,
-            on_term,
             hash_keys,
             log,
             max_keys,
@@ -395,7 +375,6 @@ impl TryFrom<Args> for SidecarConfig {
             leader,
             admin: parse_admin_address(admin.as_deref())?,
             drain_timeout: parse_drain_timeout(&drain_timeout)?,
-            on_term,
             hash_keys,
             log_format,
             log_filter,

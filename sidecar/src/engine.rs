@@ -66,7 +66,7 @@ pub use policy::Policy;
 pub use settings::{
     BackendConfig, BackendOpener, OpenError, OpenedBackend, PolicyOrigin, PolicySettings,
 };
-pub use shutdown::{OnTerm, ShutdownOptions};
+pub use shutdown::ShutdownOptions;
 pub use status::{PolicyFileError, StatusBoard};
 pub use waiters::handle::WaiterHandle;
 

@@ -111,8 +111,8 @@ use std::{sync::Arc, time::Duration};
 pub use action::{AcquireRefusal, BackendCall, LeaseChange, RenewRefusal, SlotAction};
 pub use busy::try_lock_grace;
 pub use event::{
-    Backoff, CallId, CallResponse, MAX_CALL_TIMEOUT, NewWaiter, RenewId, ShutdownMode, SlotConfig,
-    SlotEvent, WaiterId,
+    Backoff, CallId, CallResponse, MAX_CALL_TIMEOUT, NewWaiter, RenewId, SlotConfig, SlotEvent,
+    WaiterId,
 };
 use jitter::Jitter;
 use lease_set::ActiveLeases;
@@ -395,7 +395,7 @@ impl Slot {
             SlotEvent::Tick => {}
             SlotEvent::Reconfigure(config) => self.config = config,
             SlotEvent::Drain(reason) => self.drain(now, reason, actions),
-            SlotEvent::Shutdown(mode) => self.shut_down(now, mode, actions),
+            SlotEvent::Shutdown => self.shut_down(now, actions),
         }
 
         self.resume_release(now, actions);

@@ -183,12 +183,6 @@ impl SimulatedPod {
         }
 
         let mut environment = Vec::new();
-        if !backend.is_best_effort() {
-            // The injector also sets this variable, and SIGTERM must still release no lease of a
-            // `Correctness` policy. It is not set for `Efficiency` policies: their leases may then
-            // be released, which would be reported as a violation because the workers keep running.
-            environment.push(("PAWL_ON_TERM", OsString::from("release")));
-        }
         if backend == BackendSetup::Bucket {
             environment.extend(bucket::CREDENTIALS_ENV.map(|(name, value)| (name, value.into())));
         }

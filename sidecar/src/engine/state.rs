@@ -15,7 +15,6 @@ use super::{
     calls::executor::CallExecutor,
     leases::table::LeaseTable,
     policy::Policy,
-    shutdown::OnTerm,
     slots::{SlotTable, broadcasts::BroadcastQueue},
     timers::TimerQueue,
     waiters::table::WaiterTable,
@@ -55,7 +54,7 @@ pub(crate) enum EngineLifecycle {
     /// The engine accepts new acquires.
     Serving,
     /// New acquires are refused, and the engine waits for the remaining leases to end.
-    Draining(OnTerm),
+    Draining,
     /// The timeout for confirming releases has passed, so the driver exits.
     Stopped,
 }

@@ -350,7 +350,6 @@ fn an_empty_variable_counts_as_unset() {
         "PAWL_SECRETS",
         "PAWL_SHARED_FILES",
         "PAWL_DRAIN_TIMEOUT",
-        "PAWL_ON_TERM",
         "PAWL_LOG_LEVEL",
         "PAWL_MAX_KEYS",
         "PAWL_CHECK",

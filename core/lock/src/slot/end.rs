@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use super::{
     Slot,
     action::{AcquireRefusal, LeaseChange, RenewRefusal, SlotAction},
-    event::{RenewId, ShutdownMode},
+    event::RenewId,
     leases::{ActiveLease, DEFAULT_NOTICE, EndedLease},
     phase::{Hold, SlotPhase},
 };
@@ -272,12 +272,7 @@ impl Slot {
     }
 
     /// Ends all leases because the process is about to exit, and can wait only for notices.
-    pub(super) fn shut_down(
-        &mut self,
-        now: Instant,
-        mode: ShutdownMode,
-        actions: &mut Vec<SlotAction>,
-    ) {
+    pub(super) fn shut_down(&mut self, now: Instant, actions: &mut Vec<SlotAction>) {
         let reason = LossReason::Draining;
         let has_lock_delay = self
             .lock_delay_until()
@@ -286,13 +281,6 @@ impl Slot {
                 .leases
                 .iter()
                 .any(|lease| !lease.lock_delay().is_zero());
-        if mode == ShutdownMode::Release && !has_lock_delay {
-            // `lose_all_leases` clears the reservation, so the next step releases the hold.
-            self.start_draining(reason, actions);
-            self.lose_all_leases(reason, actions);
-            return;
-        }
-
         let must_stay_locked = has_lock_delay
             || now < self.reserved_until()
             || self.leases.iter().any(|lease| !lease.is_attached);

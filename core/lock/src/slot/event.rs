@@ -226,20 +226,9 @@ pub enum SlotEvent {
     /// as no owner can still rely on its lease (invariant: Reported expiries are binding).
     Drain(crate::lease::LossReason),
     /// The process is about to exit. This is like [`SlotEvent::Drain`], except that the slot waits
-    /// only for notices, and not for the reported expiries of owners without a stream.
-    Shutdown(ShutdownMode),
-}
-
-/// What happens to a hold when the sidecar shuts down.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
-pub enum ShutdownMode {
-    /// Release the hold immediately, unless a lock delay applies. Use this if the owners have
-    /// exited, or if a second holder would only duplicate work.
-    Release,
-    /// Assume that the owners keep running. The hold is released only if every owner can be sent
-    /// `lost` on a stream, after their notices or their releases. Otherwise it is left to expire at
-    /// the backend, because an owner still relies on its reported expiry.
-    Expire,
+    /// only for notices. The owners may keep running, so the hold is left to expire at the backend
+    /// if one of them has no stream, and relies on its reported expiry.
+    Shutdown,
 }
 
 /// The result of a backend call. The variant must match that of the [`super::BackendCall`].

@@ -19,7 +19,7 @@ use std::{collections::BTreeMap, hash::Hash};
 use hashable_slot::{HashableSlot, acquire_event, instant_at};
 use pawl_lock::{
     HoldId, LeaseRef, LeaseState,
-    slot::{self, CallId, ShutdownMode, SlotEvent},
+    slot::{self, CallId, SlotEvent},
 };
 use server::{HoldOwner, ModelRequest, ModelResponse, ModelServer, RequestKind};
 use stateright::{Checker as _, HasDiscoveries, Model, Property};
@@ -275,7 +275,8 @@ impl Model for DrainModel {
         if state.is_lease_valid() {
             actions.push(DrainAction::Release);
         }
-        if state.caller_count > 0 && state.drain_started_at.is_none() {
+        // The hold of an unreleased lease would just be left to expire, without any call.
+        if state.caller_count > 0 && state.drain_started_at.is_none() && !state.is_lease_valid() {
             actions.push(DrainAction::Drain);
         }
 
@@ -302,7 +303,7 @@ impl Model for DrainModel {
             }
             DrainAction::Drain => {
                 state.drain_started_at = Some(state.now);
-                state.send_event(SlotEvent::Shutdown(ShutdownMode::Release));
+                state.send_event(SlotEvent::Shutdown);
             }
             DrainAction::DeliverRequest(index) => state.deliver_request(self.flaw, index),
             DrainAction::DeliverResponse => {

@@ -7,7 +7,7 @@ use pawl_lock::{
     LossReason,
     backend::{ReleaseResponse, Vacancy},
     lease::{LeaseRef, LockMode, QueueOrder, RenewMode},
-    slot::{BackendCall, CallResponse, ShutdownMode, SlotAction, SlotEvent},
+    slot::{BackendCall, CallResponse, SlotAction, SlotEvent},
 };
 
 use crate::harness::{SlotHarness, grant_response, remote_waiter, slot_config};
@@ -82,7 +82,7 @@ fn notice_keeps_the_key_locked_but_not_beyond_the_reported_expiry() {
     // The notice lasts at least 100 ms, and at most until the reported expiry.
     let ending_events = [
         || SlotEvent::Drain(LossReason::PolicyRemoved),
-        || SlotEvent::Shutdown(ShutdownMode::Expire),
+        || SlotEvent::Shutdown,
     ];
     for ending_event in ending_events {
         for (notice_ms, locked_ms) in [(0, 100), (2_000, 2_000), (60_000, 9_398)] {
@@ -130,9 +130,7 @@ fn key_is_reserved_until_every_owner_has_released_its_lost_lease() {
 fn shutdown_releases_a_hold_only_if_no_owner_relies_on_it() {
     // The owner may still be running, and cannot be notified.
     let (mut harness, _) = SlotHarness::with_lease(7);
-    harness
-        .handle(SlotEvent::Shutdown(ShutdownMode::Expire))
-        .assert_no_call();
+    harness.handle(SlotEvent::Shutdown).assert_no_call();
     assert!(
         harness.slot.has_no_state(),
         "the hold is left to expire at the backend"
@@ -144,22 +142,12 @@ fn shutdown_releases_a_hold_only_if_no_owner_relies_on_it() {
         lease,
         is_attached: true,
     });
-    harness
-        .handle(SlotEvent::Shutdown(ShutdownMode::Expire))
-        .assert_no_call();
+    harness.handle(SlotEvent::Shutdown).assert_no_call();
     harness.advance_ms(100).handle(SlotEvent::Tick);
     assert!(
         matches!(harness.take_backend_call(), BackendCall::Release(_)),
         "the owner's notice has passed"
     );
-
-    // The owner has exited.
-    let (mut harness, _) = SlotHarness::with_lease(7);
-    harness.handle(SlotEvent::Shutdown(ShutdownMode::Release));
-    assert!(matches!(
-        harness.take_backend_call(),
-        BackendCall::Release(_)
-    ));
 }
 
 #[test]

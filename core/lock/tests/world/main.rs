@@ -98,7 +98,7 @@ fn fault_step() -> impl Strategy<Value = PlanStep> {
         2 => (0..SIDECARS, 10_u64..6_000).prop_map(|(sidecar, ms)| PlanStep::Suspend { sidecar, ms }),
         1 => any::<(usize, bool)>().prop_map(revocation),
         1 => (0..SIDECARS).prop_map(|sidecar| PlanStep::Drain { sidecar }),
-        1 => (0..SIDECARS, any::<bool>()).prop_map(|(sidecar, lets_holds_expire)| PlanStep::Shutdown { sidecar, lets_holds_expire }),
+        1 => (0..SIDECARS).prop_map(|sidecar| PlanStep::Shutdown { sidecar }),
         1 => (0..SIDECARS).prop_map(|sidecar| PlanStep::Reconnect { sidecar }),
     ]
 }

@@ -7,7 +7,7 @@ use pawl_lock::{
     LossReason, Ttl,
     backend::ErrorCategory,
     lease::{LeaseKind, LockMode, QueueOrder, RenewMode},
-    slot::{Backoff, NewWaiter, RenewId, ShutdownMode, SlotConfig, SlotEvent, WaiterId},
+    slot::{Backoff, NewWaiter, RenewId, SlotConfig, SlotEvent, WaiterId},
 };
 
 use crate::{
@@ -69,8 +69,6 @@ pub(crate) enum PlanStep {
     },
     Shutdown {
         sidecar: usize,
-        /// Selects [`ShutdownMode::Expire`] instead of [`ShutdownMode::Release`].
-        lets_holds_expire: bool,
     },
     /// The lease's owner opens or closes a stream.
     Attach {
@@ -215,18 +213,7 @@ impl World {
             PlanStep::Drain { sidecar } => {
                 self.send_event(sidecar, SlotEvent::Drain(LossReason::PolicyRemoved));
             }
-            PlanStep::Shutdown {
-                sidecar,
-                lets_holds_expire,
-            } => {
-                let shutdown_mode = if lets_holds_expire {
-                    ShutdownMode::Expire
-                } else {
-                    ShutdownMode::Release
-                };
-
-                self.send_event(sidecar, SlotEvent::Shutdown(shutdown_mode));
-            }
+            PlanStep::Shutdown { sidecar } => self.send_event(sidecar, SlotEvent::Shutdown),
             PlanStep::Attach { pick, is_attached } => {
                 if let Some((sidecar, lease)) = pick_item(self.leases.keys(), pick)
                     && !self.is_suspended(sidecar)

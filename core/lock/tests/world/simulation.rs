@@ -11,10 +11,7 @@ use pawl_lock::{
     BackendError, HoldId, Instant, Key, LeaseRef,
     lease::{LockMode, QueueOrder},
     name::HoldIdGenerator,
-    slot::{
-        BackendCall, CallId, CallResponse, RenewId, ShutdownMode, Slot, SlotConfig, SlotEvent,
-        WaiterId,
-    },
+    slot::{BackendCall, CallId, CallResponse, RenewId, Slot, SlotConfig, SlotEvent, WaiterId},
 };
 
 use crate::{
@@ -404,14 +401,9 @@ impl World {
             return;
         }
 
-        sidecar.is_draining |= matches!(event, SlotEvent::Drain(_) | SlotEvent::Shutdown(_));
+        sidecar.is_draining |= matches!(event, SlotEvent::Drain(_) | SlotEvent::Shutdown);
         if let SlotEvent::PostponeRelease { until } = event {
             sidecar.response_kept_until = until;
-        }
-        if matches!(event, SlotEvent::Shutdown(ShutdownMode::Release)) {
-            // The sidecar's applications have exited, so no owner relies on a lease any more.
-            self.reported_expiries
-                .retain(|(owner_sidecar, _), _| *owner_sidecar != index);
         }
 
         check_no_busy_loop(&sidecar.slot, now, &event);

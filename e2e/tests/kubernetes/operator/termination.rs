@@ -43,8 +43,7 @@ fn shutdown_settings(pod: Pod) -> Vec<(&'static str, OsString)> {
         Some((name, variable.value.clone()?.into()))
     };
 
-    let names = ["PAWL_ON_TERM", "PAWL_DRAIN_TIMEOUT"];
-    names.into_iter().filter_map(find).collect()
+    find("PAWL_DRAIN_TIMEOUT").into_iter().collect()
 }
 
 async fn check_termination(pod: Pod) {

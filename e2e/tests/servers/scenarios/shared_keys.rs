@@ -283,17 +283,11 @@ pub(super) async fn acquire_with_wait(sidecar: &SidecarProcess, path: &str) -> G
 }
 
 /// A sidecar that is configured like an injected one receives SIGTERM, while its application keeps
-/// running. With `Correctness`, the application keeps the key until the reported expiry. With
-/// `Efficiency`, it has 3 s to finish.
+/// running. The application keeps the key until the reported expiry.
 pub(crate) async fn an_application_that_outlives_sigterm_keeps_its_key(backend: &str) {
     let clock = Clock::system();
-    let is_correctness = !matches!(backend, "redis" | "redlock");
-    let mut spec = spec(backend);
-    if is_correctness {
-        spec["purpose"] = "Correctness".into();
-    }
-
-    let environment = [("PAWL_ON_TERM", OsString::from("release"))];
+    let spec = spec(backend);
+    let environment = [("PAWL_DRAIN_TIMEOUT", OsString::from("3s"))];
     let one = SidecarProcess::start_with_env(&environment, "one", &spec).await;
     let other = SidecarProcess::start_with_identity("other", &spec).await;
     warm_up(&one, &format!("{backend}/warm")).await;
@@ -310,7 +304,6 @@ pub(crate) async fn an_application_that_outlives_sigterm_keeps_its_key(backend: 
         .unwrap();
 
     let terminated_at = clock.now();
-    let stalls = StallMeter::start();
     one.signal(Signal::TERM);
     let application = async {
         let mut reported_expiry =
@@ -334,15 +327,10 @@ pub(crate) async fn an_application_that_outlives_sigterm_keeps_its_key(backend: 
     let (reported_expiry, (granted_at, token)) = tokio::join!(application, next);
 
     let waited = granted_at.saturating_since(terminated_at);
-    if is_correctness {
-        assert!(
-            granted_at >= reported_expiry,
-            "{backend}: granted to a second holder after {waited:?}"
-        );
-    } else {
-        let expected_wait = Duration::from_secs(3)..Duration::from_secs(4) + stalls.total();
-        assert!(expected_wait.contains(&waited), "{backend}: {waited:?}");
-    }
+    assert!(
+        granted_at >= reported_expiry,
+        "{backend}: granted to a second holder after {waited:?}"
+    );
     assert!(token > lease.token);
 }
 

@@ -2,14 +2,13 @@
 //! written to.
 
 use std::{
-    collections::HashSet,
     rc::{Rc, Weak},
     time::Duration,
 };
 
 use pawl_lock::{Instant, slot::SlotEvent};
 
-use crate::engine::{Engine, LeaseId, SlotId, state::EngineState};
+use crate::engine::{Engine, LeaseId};
 
 /// Represents a caller's connection. The engine considers the connection open until this value is
 /// dropped.
@@ -97,14 +96,5 @@ impl Engine {
                 .slots
                 .update_slots(&lease.keys, |slot, lease| slot.extend_notice(lease, notice));
         }
-    }
-}
-
-impl EngineState {
-    /// Returns the slots that have a lease whose owner is known to be alive.
-    pub(crate) fn slots_with_live_owners(&self) -> HashSet<SlotId> {
-        let alive = self.leases.values().filter(|lease| lease.is_owner_alive());
-        let keys = alive.flat_map(|lease| lease.keys.as_slice());
-        keys.map(|leased| leased.slot).collect()
     }
 }

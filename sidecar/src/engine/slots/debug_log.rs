@@ -71,7 +71,7 @@ pub(crate) fn event(entry: &SlotEntry, now: Instant, event: &SlotEvent) {
         SlotEvent::Reconnected => slot_debug!(entry, "backend reconnected"),
         SlotEvent::SealHold => slot_debug!(entry, "another sidecar wants to break a lease"),
         SlotEvent::Drain(reason) => slot_debug!(entry, reason = reason.as_str(), "draining"),
-        SlotEvent::Shutdown(mode) => slot_debug!(entry, ?mode, "shutting down"),
+        SlotEvent::Shutdown => slot_debug!(entry, "shutting down"),
 
         // These are frequent and routine, or the log shows their effect.
         SlotEvent::Tick

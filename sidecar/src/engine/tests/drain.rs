@@ -6,20 +6,16 @@ use pawl_lock::LossReason;
 
 use super::harness::{Harness, ScriptedResponse, poll_once, run_tasks, settings, wait_secs};
 use crate::{
-    engine::{AcquireOptions, ConnectionGuard, EngineError, EngineLimits, LeaseEvent, OnTerm},
+    engine::{AcquireOptions, EngineError, EngineLimits, LeaseEvent},
     metrics::BackendOperation,
 };
 
-/// The minimum time that the engine waits before it releases a lease during the drain.
-const MIN_GRACE: Duration = Duration::from_secs(3);
+/// The default time between the `lost` event and the release.
+const NOTICE: Duration = Duration::from_millis(100);
 
-fn releasing_harness(grace: Duration) -> Harness {
-    harness_with_shutdown(grace, OnTerm::Release)
-}
-
-fn harness_with_shutdown(grace: Duration, on_term: OnTerm) -> Harness {
+fn harness_with_grace(grace: Duration) -> Harness {
     let harness = Harness::new(EngineLimits::default());
-    harness.set_shutdown_options(grace, on_term);
+    harness.set_shutdown_options(grace);
     harness.apply_policies(vec![settings(
         "p",
         "{backend: {memory: {}}, lease: {ttl: 30s}}",
@@ -38,9 +34,9 @@ fn run_unstarted<T: Future<Output = ()>>(harness: &Harness, test: impl FnOnce(Ha
 
 #[test]
 fn a_drain_releases_every_hold_and_fails_every_waiter() {
-    run_unstarted(&releasing_harness(Duration::ZERO), async |harness| {
+    run_unstarted(&harness_with_grace(Duration::ZERO), async |harness| {
         let engine = harness.start_engine();
-        let held = harness.grant("a");
+        let held = harness.grant_on_stream("a");
         let mut events = harness.engine.subscribe(&held.lease_id).unwrap();
         let retained = harness.grant("b");
         harness.release(&retained.lease_id).await.unwrap();
@@ -58,7 +54,7 @@ fn a_drain_releases_every_hold_and_fails_every_waiter() {
             Err(EngineError::Draining)
         ));
 
-        harness.advance(MIN_GRACE).await;
+        harness.advance(NOTICE).await;
         engine.await.unwrap().unwrap();
         let reason = LossReason::Draining;
         assert_eq!(events.next().await, Some(LeaseEvent::Lost { reason }));
@@ -85,43 +81,40 @@ fn a_drain_releases_every_hold_and_fails_every_waiter() {
 
 #[test]
 fn a_lapsing_lease_is_valid_until_its_reported_expiry_unless_it_has_a_stream() {
-    run_unstarted(
-        &harness_with_shutdown(Duration::ZERO, OnTerm::Lapse),
-        async |harness| {
-            let engine = harness.start_engine();
-            let plain = harness.grant("plain");
-            let streamed = harness.grant_on_stream("streamed");
-            let mut events = harness.engine.subscribe(&streamed.lease_id).unwrap();
-            let retained = harness.grant("retained").lease_id;
-            harness.release(&retained).await.unwrap();
+    run_unstarted(&harness_with_grace(Duration::ZERO), async |harness| {
+        let engine = harness.start_engine();
+        let plain = harness.grant("plain");
+        let streamed = harness.grant_on_stream("streamed");
+        let mut events = harness.engine.subscribe(&streamed.lease_id).unwrap();
+        let retained = harness.grant("retained").lease_id;
+        harness.release(&retained).await.unwrap();
 
-            harness.drain.start();
-            run_tasks().await;
-            let reason = LossReason::Draining;
-            assert_eq!(events.next().await, Some(LeaseEvent::Lost { reason }));
-            assert_eq!(
-                harness.holder_count("streamed").await,
-                1,
-                "the owner gets a moment to read the event"
-            );
+        harness.drain.start();
+        run_tasks().await;
+        let reason = LossReason::Draining;
+        assert_eq!(events.next().await, Some(LeaseEvent::Lost { reason }));
+        assert_eq!(
+            harness.holder_count("streamed").await,
+            1,
+            "the owner gets a moment to read the event"
+        );
 
-            harness.advance(Duration::from_millis(110)).await;
-            engine.await.unwrap().unwrap();
-            assert_eq!(harness.holder_count("streamed").await, 0);
-            assert_eq!(harness.holder_count("retained").await, 0);
-            assert_eq!(harness.holder_count("plain").await, 1);
+        harness.advance(Duration::from_millis(110)).await;
+        engine.await.unwrap().unwrap();
+        assert_eq!(harness.holder_count("streamed").await, 0);
+        assert_eq!(harness.holder_count("retained").await, 0);
+        assert_eq!(harness.holder_count("plain").await, 1);
 
-            let until_expiry = plain.deadline.remaining(harness.engine.clock().now());
-            harness.advance(until_expiry).await;
-            assert_eq!(
-                harness.holder_count("plain").await,
-                1,
-                "the key stays held until the reported expiry"
-            );
-            harness.advance(Duration::from_secs(1)).await;
-            assert_eq!(harness.holder_count("plain").await, 0);
-        },
-    );
+        let until_expiry = plain.deadline.remaining(harness.engine.clock().now());
+        harness.advance(until_expiry).await;
+        assert_eq!(
+            harness.holder_count("plain").await,
+            1,
+            "the key stays held until the reported expiry"
+        );
+        harness.advance(Duration::from_secs(1)).await;
+        assert_eq!(harness.holder_count("plain").await, 0);
+    });
 }
 
 /// The ttl is a minute, so a key that was left to expire stays held until the end of the test.
@@ -132,7 +125,7 @@ fn the_drain_waits_for_a_notice_or_the_release_but_not_for_ever() {
     for (notice, releases, stops_at, holders) in
         [(8, false, 8, 0), (200, true, 7, 0), (200, false, 35, 1)]
     {
-        let harness = harness_with_shutdown(Duration::ZERO, OnTerm::Lapse);
+        let harness = harness_with_grace(Duration::ZERO);
         run_unstarted(&harness, async |harness| {
             let engine = harness.start_engine();
             let options = AcquireOptions {
@@ -166,86 +159,10 @@ fn the_drain_waits_for_a_notice_or_the_release_but_not_for_ever() {
     }
 }
 
-/// SIGTERM does not prove that the application has exited.
-#[test]
-fn on_term_release_frees_leases_without_a_live_owner_after_three_seconds() {
-    run_unstarted(
-        &harness_with_shutdown(Duration::ZERO, OnTerm::Release),
-        async |harness| {
-            let engine = harness.start_engine();
-            // The owner of `ended` has closed its connection. The owner of `connected` has not.
-            let [ended, connected, released] =
-                ["ended", "connected", "released"].map(|key| harness.grant(key));
-            let connection = ConnectionGuard::default();
-            harness
-                .engine
-                .record_delivery(&connected.lease_id, &connection);
-            harness
-                .engine
-                .record_delivery(&ended.lease_id, &ConnectionGuard::default());
-            run_tasks().await;
-
-            harness.drain.start();
-            run_tasks().await;
-
-            harness.release(&released.lease_id).await.unwrap();
-            run_tasks().await;
-            assert_eq!(
-                harness.holder_count("released").await,
-                0,
-                "its owner released it"
-            );
-
-            harness.advance(Duration::from_millis(2_999)).await;
-            assert_eq!(
-                harness.holder_count("ended").await,
-                1,
-                "its owner may be alive"
-            );
-            assert!(harness.engine.get_lease(&ended.lease_id).is_ok());
-
-            harness.advance(Duration::from_millis(1)).await;
-            engine.await.unwrap().unwrap();
-            assert_eq!(harness.holder_count("ended").await, 0);
-            assert_eq!(harness.holder_count("connected").await, 1);
-            drop(connection);
-        },
-    );
-}
-
-#[test]
-fn the_drain_does_not_release_leases_of_a_correctness_policy() {
-    let harness = harness_with_shutdown(Duration::ZERO, OnTerm::Release);
-    let mut policy = settings("p", "{backend: {memory: {}}, lease: {ttl: 30s}}");
-    // Set the purpose directly, because validation rejects it for the memory backend.
-    policy.purpose = pawl_crds::Purpose::Correctness;
-    harness.apply_policies(vec![policy]);
-
-    run_unstarted(&harness, async |harness| {
-        let engine = harness.start_engine();
-        let plain = harness.grant("plain");
-
-        harness.drain.start();
-        run_tasks().await;
-        harness.advance(MIN_GRACE).await;
-        engine.await.unwrap().unwrap();
-
-        let until_expiry = plain.deadline.remaining(harness.engine.clock().now());
-        harness.advance(until_expiry).await;
-        assert_eq!(harness.holder_count("plain").await, 1);
-        harness.advance_secs(4).await;
-        assert_eq!(
-            harness.holder_count("plain").await,
-            0,
-            "the hold has expired"
-        );
-    });
-}
-
 #[test]
 fn leases_stay_valid_during_the_grace_period() {
     run_unstarted(
-        &releasing_harness(Duration::from_secs(5)),
+        &harness_with_grace(Duration::from_secs(5)),
         async |harness| {
             let engine = harness.start_engine();
             let quick = harness.grant("quick");
@@ -290,7 +207,7 @@ fn leases_stay_valid_during_the_grace_period() {
 #[test]
 fn the_engine_exits_as_soon_as_the_last_lease_is_released() {
     run_unstarted(
-        &releasing_harness(Duration::from_hours(1)),
+        &harness_with_grace(Duration::from_hours(1)),
         async |harness| {
             let engine = harness.start_engine();
             let lease = harness.grant("a").lease_id;
@@ -308,13 +225,14 @@ fn the_engine_exits_as_soon_as_the_last_lease_is_released() {
 
 #[test]
 fn an_unresponsive_backend_delays_the_exit_by_five_seconds() {
-    run_unstarted(&releasing_harness(Duration::ZERO), async |harness| {
+    run_unstarted(&harness_with_grace(Duration::ZERO), async |harness| {
         let engine = harness.start_engine();
-        let _held = harness.grant("a");
+        let _held = harness.grant_on_stream("a");
         harness.script.set_all(&ScriptedResponse::Hang);
 
         harness.drain.start();
-        harness.advance(MIN_GRACE).await;
+        run_tasks().await;
+        harness.advance(NOTICE).await;
         harness.advance(Duration::from_millis(4_900)).await;
         assert!(!engine.is_finished());
         assert!(harness.script.calls(BackendOperation::Release) > 0);

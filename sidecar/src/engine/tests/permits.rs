@@ -12,9 +12,7 @@ use super::harness::{
     Harness, ScriptedResponse, key, poll_once, run_tasks, settings, wait_secs, with_harness,
 };
 use crate::{
-    engine::{
-        AcquireOptions, EngineError, EngineLimits, LeaseInfo, OnTerm, OnceOptions, WaiterHandle,
-    },
+    engine::{AcquireOptions, EngineError, EngineLimits, LeaseInfo, OnceOptions, WaiterHandle},
     metrics::BackendOperation,
 };
 
@@ -471,7 +469,6 @@ fn a_dead_waiter_blocks_the_gate_for_one_ttl_and_a_terminated_one_not_at_all() {
         with_harness(spec, async |harness| {
             let other = harness.another_sidecar();
             other.apply_policies(vec![settings("p", spec)]);
-            other.set_shutdown_options(Duration::ZERO, OnTerm::Lapse);
             let engine = other.start_engine();
             let leases = take_all(&harness, 3).await;
             let _first = start_waiter(&other, permits(3, 30)).await;
