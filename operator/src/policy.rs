@@ -4,7 +4,7 @@
 //! `controller` reconciles a policy whenever the policy, its ConfigMap or one of its pods changes:
 //!
 //! 1. [`dereference`] collects these objects from the watch caches.
-//! 2. [`validate`] checks the policy, and [`handover`] decides whether sidecars may receive it yet.
+//! 2. [`validate`] checks the policy, and [`moves`] decides whether sidecars may receive it yet.
 //! 3. `deliver` plans two ConfigMaps: the one that sidecars mount (see [`render`]), and the
 //!    *location record*, which says where the policy stores its keys (see [`record`]).
 //!    [`status`] builds the status.
@@ -40,9 +40,9 @@ mod deliver;
 pub mod dereference;
 mod events;
 mod fetch;
-pub mod handover;
 mod leader_label;
 mod lookup;
+pub mod moves;
 pub mod observed;
 pub mod pod;
 mod reconcile;

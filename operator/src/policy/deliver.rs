@@ -12,7 +12,7 @@ use super::{
     ObservedPolicy,
     apply::{ApplyError, ExpectedPolicy},
     context::ReconcileContext,
-    handover::{PossibleHolders, required_wait},
+    moves::{PossibleHolders, required_wait},
     record::{self, LocationRecord},
     render,
     status::DeliveryOutcome,

@@ -18,7 +18,7 @@ use pawl_lock::Instant;
 use super::{
     apply::ApplyError,
     context::ReconcileContext,
-    handover::UnwatchedHolders,
+    moves::UnwatchedHolders,
     pod::{self, ObservedPod},
 };
 

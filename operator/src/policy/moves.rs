@@ -2,8 +2,7 @@
 //! version may still be in use at another location (invariant: One backend for each key). It makes
 //! no difference whether the policy was edited or recreated, or what its purpose is.
 //!
-//! In the operator, a *handover* is this transition from a version to its successor, not the
-//! handover of a key to a waiter. A policy that has to wait is *held back*, and sidecars get its
+//! A policy that has to wait is *held back*, and sidecars get its
 //! [withdrawal](super::render::withdrawal) instead.
 
 use std::time::Duration;
@@ -15,7 +14,7 @@ use super::record::LocationRecord;
 
 /// What a held-back policy is waiting for.
 #[derive(Clone, PartialEq, Eq, Debug)]
-pub struct HandoverWait {
+pub struct MoveWait {
     /// The names of the pods that may still use the earlier version.
     pub pods: Vec<String>,
     /// The names of the pods that the operator does not watch, and that have to end.
@@ -60,10 +59,10 @@ pub fn required_wait(
     is_withdrawn: bool,
     holders: PossibleHolders,
     now: Instant,
-) -> Option<HandoverWait> {
+) -> Option<MoveWait> {
     let Some(earlier) = earlier else {
         // If both ConfigMaps are gone, only the sidecars' reports can reveal an earlier version.
-        return (!holders.using_other_version.is_empty()).then_some(HandoverWait {
+        return (!holders.using_other_version.is_empty()).then_some(MoveWait {
             pods: holders.using_other_version,
             unwatched_pods: Vec::new(),
             remaining: Duration::ZERO,
@@ -81,7 +80,7 @@ pub fn required_wait(
     });
     let last_exit = holders.last_exit.max(unwatched.last_exit);
     let expiry = last_exit.saturating_add(earlier.max_ttl.as_std());
-    let wait = HandoverWait {
+    let wait = MoveWait {
         pods: holders.unconfirmed,
         unwatched_pods: unwatched.pods,
         remaining: expiry.saturating_since(now),
