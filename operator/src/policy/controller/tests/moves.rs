@@ -232,7 +232,7 @@ async fn a_move_waits_until_a_pod_that_was_not_injected_is_replaced() {
                 sleep_secs(120).await;
                 let status = harness.api.get(POLICY_PATH).unwrap()["status"].to_string();
                 assert!(status.contains("Restart these pods"), "{status}");
-                assert!(status.contains(": app-1\""), "{status}");
+                assert!(status.contains(": app-1."), "{status}");
 
                 // The deletion may have been forced, so the grace period and the kubelet's delay
                 // (40 s) come before the ttl.
