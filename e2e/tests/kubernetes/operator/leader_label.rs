@@ -147,7 +147,8 @@ async fn a_webhook_that_blocks_the_label_causes_an_event() {
         let params = ListParams::default().fields("reason=PodUpdateFailed");
         let mut failures = events.list(&params).await.unwrap().items;
         // The webhook may also block the annotation that makes a new pod reload its policies.
-        failures.retain(|event| event.action.as_deref() == Some("Patch/pawl.dev/leading"));
+        let is_for_label = |action: &str| action.starts_with("Patch/pawl.dev/leading/");
+        failures.retain(|event| event.action.as_deref().is_some_and(is_for_label));
         failures
     };
     wait_for("an event")

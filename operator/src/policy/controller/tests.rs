@@ -12,6 +12,7 @@ use crate::{
     policy::record::LocationRecord,
 };
 
+mod event_notes;
 mod moves;
 mod outdated;
 mod takeover;
