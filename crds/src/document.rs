@@ -4,8 +4,13 @@ use serde::Serialize;
 use serde_json::{Map, Value};
 use serde_saphyr::{ExternalMessageSource, budget::BudgetBreach, granit_parser::ErrorKind};
 
+pub use self::manifest::parse_manifest;
+use self::position::DocumentOffset;
 use crate::LockPolicy;
 use crate::{Violation, names::WITHDRAWAL_KIND, structure, validate::validate};
+
+mod manifest;
+mod position;
 
 /// The maximum size of a policy document, in bytes.
 pub const MAX_DOCUMENT_BYTES: usize = 64 * 1024;
@@ -15,6 +20,9 @@ const MAX_EXPANDED_BYTES: usize = 4 * MAX_DOCUMENT_BYTES;
 
 /// The maximum nesting depth of lists and objects.
 const MAX_DEPTH: usize = 64;
+
+/// The maximum number of violations that a message lists.
+const MAX_LISTED_VIOLATIONS: usize = 32;
 
 /// Why a document could not be parsed as a policy. The messages name fields and positions, but do
 /// not quote values.
@@ -38,6 +46,9 @@ pub enum PolicyParseError {
     /// The input is not valid YAML or JSON, or has a duplicate key.
     #[error("failed to parse the document: {0}")]
     Syntax(String),
+    /// A manifest has a string at this position that kubectl would not read as one.
+    #[error("kubectl reads the text at {0} as a boolean or a number; put it in quotes")]
+    Unquoted(String),
     /// The document is well-formed, but is not a valid policy. Contains at least one violation.
     #[error("invalid policy: {}", join_violations(.0))]
     Invalid(Vec<Violation>),
@@ -51,18 +62,16 @@ impl PolicyParseError {
             Self::TooDeep => "too_deep",
             Self::Empty => "empty",
             Self::MultipleDocuments => "several",
-            Self::Syntax(_) => "syntax",
+            Self::Syntax(_) | Self::Unquoted(_) => "syntax",
             Self::Invalid(_) => "refused",
         }
     }
-}
 
-impl From<serde_saphyr::Error> for PolicyParseError {
-    fn from(error: serde_saphyr::Error) -> Self {
+    fn from_yaml(error: serde_saphyr::Error, offset: DocumentOffset) -> Self {
         use serde_saphyr::Error;
 
         match error {
-            Error::AliasError { error, .. } => Self::from(*error),
+            Error::AliasError { error, .. } => Self::from_yaml(*error, offset),
             Error::Budget {
                 breach: BudgetBreach::Depth { .. },
                 ..
@@ -72,15 +81,17 @@ impl From<serde_saphyr::Error> for PolicyParseError {
             Error::Budget { .. } => Self::TooManyAliases,
             // The library's messages for these two would quote the value.
             Error::UnsupportedTag { location, .. } => Self::Syntax(format!(
-                "the tag at line {} is not supported; put text that starts with `!` in quotes",
-                location.line()
+                "the tag at {} is not supported; put text that starts with `!` in quotes",
+                offset.describe_location(location)
             )),
             Error::NonFiniteFloat { location, .. } => Self::Syntax(format!(
-                "the number at line {}, column {} is not finite; put it in quotes if it is text",
-                location.line(),
-                location.column()
+                "the number at {} is not finite; put it in quotes if it is text",
+                offset.describe_location(location)
             )),
-            error => Self::Syntax(error.render_with_formatter(&serde_saphyr::UserMessageFormatter)),
+            error => {
+                let formatter = serde_saphyr::UserMessageFormatter.with_localizer(&offset);
+                Self::Syntax(error.render_with_formatter(&formatter))
+            }
         }
     }
 }
@@ -94,11 +105,12 @@ fn is_recursion_limit(source: &ExternalMessageSource) -> bool {
 }
 
 fn join_violations(violations: &[Violation]) -> String {
-    violations
-        .iter()
-        .map(Violation::to_string)
-        .collect::<Vec<_>>()
-        .join("; ")
+    let listed = violations.iter().take(MAX_LISTED_VIOLATIONS);
+    let mut parts: Vec<_> = listed.map(Violation::to_string).collect();
+    if violations.len() > parts.len() {
+        parts.push(format!("and {} more", violations.len() - parts.len()));
+    }
+    parts.join("; ")
 }
 
 /// Parses a policy and checks it with [`validate`].
@@ -151,6 +163,10 @@ pub fn to_yaml(object: &impl Serialize) -> String {
 
 /// Parses YAML, of which JSON is a subset, without validating it as a policy.
 fn parse_document(text: &str) -> Result<Value, PolicyParseError> {
+    parse_document_at(text, DocumentOffset::default())
+}
+
+fn parse_document_at(text: &str, offset: DocumentOffset) -> Result<Value, PolicyParseError> {
     if text.len() > MAX_DOCUMENT_BYTES {
         return Err(PolicyParseError::TooLong);
     }
@@ -176,7 +192,8 @@ fn parse_document(text: &str) -> Result<Value, PolicyParseError> {
     };
 
     // This skips empty documents, such as that after a final `---`.
-    let mut documents: Vec<Value> = serde_saphyr::from_multiple_with_options(text, options)?;
+    let mut documents: Vec<Value> = serde_saphyr::from_multiple_with_options(text, options)
+        .map_err(|error| PolicyParseError::from_yaml(error, offset))?;
     match documents.pop() {
         None => Err(PolicyParseError::Empty),
         Some(document) if documents.is_empty() => Ok(document),

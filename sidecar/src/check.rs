@@ -20,7 +20,10 @@ use pawl_kit::{
 use prometheus::Registry;
 use serde_json::Value;
 
-use self::{manifests::Manifests, report::Report};
+use self::{
+    manifests::{Manifests, into_batches},
+    report::Report,
+};
 use crate::{
     cli::{CheckScope, PolicySource, SidecarConfig},
     engine::{self, Engine, ShutdownOptions},
@@ -37,8 +40,8 @@ mod report;
 const BACKEND_TIMEOUT: Duration = Duration::from_secs(20);
 /// How often to poll the status while waiting for the backends.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
-/// How many groups of policies wait for their backends at the same time.
-const MAX_CONCURRENT_GROUPS: usize = 8;
+/// How many batches of policies wait for their backends at the same time.
+const MAX_CONCURRENT_BATCHES: usize = 8;
 
 /// Checks the policies and prints a line for each. The exit code is 0 if there is a policy, all are
 /// valid and, with [`CheckScope::Backends`], every backend grants locks.
@@ -86,13 +89,17 @@ async fn check_manifests(
     // The program that writes to standard input may be slower than the watchdog allows.
     let inputs = paths.to_vec();
     let manifests = tokio::task::spawn_blocking(move || Manifests::read(&inputs)).await;
-    let Manifests { groups, mut report } = manifests.map_err(|error| error.to_string())?;
+    let manifests = manifests.map_err(|error| error.to_string())?;
+    let mut report = manifests.report;
 
-    let mut statuses = stream::iter(groups.into_values())
+    let batches = manifests.groups.into_values().flat_map(into_batches);
+    let mut statuses = stream::iter(batches)
         .map(|files| collect_status(config, files, scope))
-        .buffered(MAX_CONCURRENT_GROUPS);
+        .buffered(MAX_CONCURRENT_BATCHES);
     while let Some(status) = statuses.next().await {
         report.add_status(&status?, scope);
+        // Without backends nothing else yields, and the watchdog would end a long check.
+        tokio::task::yield_now().await;
     }
 
     // Valid manifests are not always a valid policy directory.

@@ -243,6 +243,14 @@ fn errors_have_a_category_and_list_every_violation() {
     assert_eq!(PolicyParseError::Syntax(String::new()).category(), "syntax");
 }
 
+#[test]
+fn a_message_lists_a_limited_number_of_violations() {
+    let fields: Vec<_> = (0..100).map(|number| format!("x{number}: 1\n")).collect();
+    let message = parse_error(&format!("{YAML}{}", fields.concat())).to_string();
+
+    assert!(message.ends_with("; and 68 more"), "{message}");
+}
+
 proptest! {
     #[test]
     fn never_panics(text in "[ -~\n]{0,200}") {

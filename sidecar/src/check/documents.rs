@@ -1,7 +1,7 @@
 //! Finds the policies in a stream of YAML documents, such as the output of `helm template`.
 //!
 //! Other documents only have to be well-formed. The limits and the strict rules of a policy do not
-//! apply to them, so this reads the parser's events, and builds no values.
+//! apply to them, so this reads the parser's events, and keeps nothing of them but their number.
 
 use pawl_crds::{
     LockPolicy, PolicyParseError,
@@ -9,15 +9,14 @@ use pawl_crds::{
 };
 use serde_saphyr::granit_parser::{self, Event, Marker, Parser, ScanError, Span};
 
-/// A document, or an item of a `List`.
-pub(super) struct Document {
+/// A document, or an item of a `List`, that looks like a policy. A typo in `kind` or `apiVersion`
+/// must not get one skipped.
+pub(super) struct PolicyDocument {
     start: Marker,
     end: Marker,
-    /// Whether it looks like a policy. A typo in `kind` or `apiVersion` must not get one skipped.
-    pub(super) is_policy: bool,
 }
 
-impl Document {
+impl PolicyDocument {
     /// Returns where the document starts, as `LINE`, or as `LINE:COLUMN` if it is indented.
     pub(super) fn position(&self) -> String {
         match (self.start.line(), self.start.col()) {
@@ -30,120 +29,142 @@ impl Document {
     pub(super) fn parse(&self, stream: &str) -> Result<LockPolicy, PolicyParseError> {
         let offsets = self.start.byte_offset().zip(self.end.byte_offset());
         let text = offsets.and_then(|(start, end)| stream.get(start..end));
-        let text = " ".repeat(self.start.col()) + text.unwrap_or_default();
-
-        pawl_crds::parse(&text).map_err(|error| {
-            // With the lines before it, the message has the line numbers of the file.
-            let in_place = "\n".repeat(self.start.line().saturating_sub(1)) + &text;
-            match pawl_crds::parse(&in_place) {
-                Err(syntax @ PolicyParseError::Syntax(_)) => syntax,
-                _ => error,
-            }
-        })
+        let (line, column) = (self.start.line(), self.start.col() + 1);
+        pawl_crds::parse_manifest(text.unwrap_or_default(), line, column)
     }
 }
 
-/// Returns the documents that are not empty, with the items of a `List` in its place.
-pub(super) fn split(stream: &str) -> Result<Vec<Document>, PolicyParseError> {
+/// The documents of a stream that are not empty, with the items of a `List` in its place.
+#[derive(Default)]
+pub(super) struct Documents {
+    pub(super) policies: Vec<PolicyDocument>,
+    pub(super) other_count: usize,
+}
+
+/// Splits a stream into its documents. Of those beyond `max_policies`, it keeps only the first.
+pub(super) fn split(stream: &str, max_policies: usize) -> Result<Documents, PolicyParseError> {
     let options = granit_parser::options! { emit_comments: false };
-    let mut reader = EventReader(Parser::new_from_str_with_options(stream, options));
-    reader
-        .read_stream()
-        .map_err(|error| PolicyParseError::Syntax(error.to_string()))
+    let mut reader = EventReader {
+        events: Parser::new_from_str_with_options(stream, options),
+        max_policies,
+        found: Documents::default(),
+    };
+
+    match reader.read_stream() {
+        Ok(()) => Ok(reader.found),
+        Err(error) => Err(PolicyParseError::Syntax(error.to_string())),
+    }
 }
 
 fn group(api_version: &str) -> Option<&str> {
     api_version.split('/').next()
 }
 
-struct EventReader<I>(I);
+struct EventReader<I> {
+    events: I,
+    max_policies: usize,
+    found: Documents,
+}
 
 impl<'a, I: Iterator<Item = Result<(Event<'a>, Span), ScanError>>> EventReader<I> {
-    fn read_stream(&mut self) -> Result<Vec<Document>, ScanError> {
-        let mut documents = Vec::new();
-        while let Some((event, _)) = self.0.next().transpose()? {
+    fn read_stream(&mut self) -> Result<(), ScanError> {
+        while let Some((event, _)) = self.events.next().transpose()? {
             if matches!(event, Event::DocumentStart(..))
                 && let Some(root) = self.next_child()?
             {
-                documents.extend(self.read_node(root)?);
+                self.read_documents(root)?;
             }
         }
-        Ok(documents)
+        Ok(())
     }
 
-    /// Reads the node that starts with this event. The parser limits the depth of the recursion.
-    fn read_node(&mut self, (event, span): (Event<'a>, Span)) -> Result<Vec<Document>, ScanError> {
+    /// Reads the node that starts with this event as a document, or as a sequence of them. The
+    /// parser limits the depth of the recursion.
+    fn read_documents(&mut self, (event, span): (Event<'a>, Span)) -> Result<(), ScanError> {
         match event {
-            Event::MappingStart(..) => self.read_object(span.start),
+            Event::MappingStart(..) => self.read_object(span.start)?,
             Event::SequenceStart(..) => {
-                let mut items = Vec::new();
                 while let Some(item) = self.next_child()? {
-                    items.extend(self.read_node(item)?);
+                    self.read_documents(item)?;
                 }
-                Ok(items)
             }
-            Event::Scalar(text, ..) if matches!(&*text, "" | "~" | "null") => Ok(Vec::new()),
-            _ => Ok(vec![Document {
-                start: span.start,
-                end: span.end,
-                is_policy: false,
-            }]),
+            Event::Scalar(text, ..) if matches!(&*text, "" | "~" | "null") => {}
+            _ => self.found.other_count += 1,
         }
+        Ok(())
     }
 
-    fn read_object(&mut self, start: Marker) -> Result<Vec<Document>, ScanError> {
-        let mut kinds = Vec::new();
-        let (mut has_own_group, mut has_spec) = (false, false);
-        let mut items = None;
+    fn read_object(&mut self, start: Marker) -> Result<(), ScanError> {
+        let (policies_before, others_before) = (self.found.policies.len(), self.found.other_count);
+        let (mut has_kind, mut has_own_kind, mut has_own_group) = (false, false, false);
+        let (mut has_spec, mut has_items) = (false, false);
 
         let end = loop {
-            let key = match self.0.next().transpose()? {
+            let key = match self.events.next().transpose()? {
                 Some((Event::MappingEnd, span)) => break span.end,
-                Some(key) => self.read_text(key)?,
+                Some((key, _)) => self.read_text(key)?,
                 None => break start,
             };
-            let Some(value) = self.next_child()? else {
+            let Some((value, span)) = self.next_child()? else {
                 break start;
             };
 
             match key.as_str() {
-                "kind" => kinds.push(self.read_text(value)?),
+                // Two kinds mean that a `---` is missing, and either of them can be a policy's.
+                "kind" => {
+                    has_kind = true;
+                    has_own_kind |= self.read_text(value)?.eq_ignore_ascii_case(KIND);
+                }
                 "apiVersion" => {
                     has_own_group |= group(&self.read_text(value)?) == group(API_VERSION);
                 }
-                "items" => items = Some(self.read_node(value)?),
+                "items" => {
+                    has_items = true;
+                    self.read_documents((value, span))?;
+                }
                 other => {
                     has_spec |= other == "spec";
-                    self.read_node(value)?;
+                    self.skip_node(&value)?;
                 }
             }
         };
 
-        // Two kinds mean that a `---` is missing, and either of them can be a policy's.
-        let has_own_kind = kinds.iter().any(|kind| kind.eq_ignore_ascii_case(KIND));
-        let is_policy = has_own_kind || has_own_group || (kinds.is_empty() && has_spec);
-
         // Whatever has `items` counts as a list, so that a typo in its kind hides no policy.
-        Ok(items.filter(|_| !has_own_kind).unwrap_or_else(|| {
-            vec![Document {
-                start,
-                end,
-                is_policy,
-            }]
-        }))
+        if has_items && !has_own_kind {
+            return Ok(());
+        }
+        self.found.policies.truncate(policies_before);
+        self.found.other_count = others_before;
+
+        let is_policy = has_own_kind || has_own_group || (has_spec && !has_kind);
+        if !is_policy {
+            self.found.other_count += 1;
+        } else if policies_before <= self.max_policies {
+            self.found.policies.push(PolicyDocument { start, end });
+        }
+        Ok(())
     }
 
     /// Reads a node, and returns its text if it is a scalar.
-    fn read_text(&mut self, node: (Event<'a>, Span)) -> Result<String, ScanError> {
-        match node {
-            (Event::Scalar(text, ..), _) => Ok(text.into_owned()),
-            other => self.read_node(other).map(|_| String::new()),
+    fn read_text(&mut self, first: Event<'a>) -> Result<String, ScanError> {
+        match first {
+            Event::Scalar(text, ..) => Ok(text.into_owned()),
+            other => self.skip_node(&other).map(|()| String::new()),
         }
+    }
+
+    fn skip_node(&mut self, first: &Event<'a>) -> Result<(), ScanError> {
+        if matches!(first, Event::MappingStart(..) | Event::SequenceStart(..)) {
+            while let Some((child, _)) = self.next_child()? {
+                self.skip_node(&child)?;
+            }
+        }
+        Ok(())
     }
 
     /// Returns the first event of the next node, or `None` at the end of the enclosing one.
     fn next_child(&mut self) -> Result<Option<(Event<'a>, Span)>, ScanError> {
-        let next = self.0.next().transpose()?;
+        let next = self.events.next().transpose()?;
         Ok(next.filter(|(event, _)| !matches!(event, Event::SequenceEnd | Event::MappingEnd)))
     }
 }

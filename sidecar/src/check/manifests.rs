@@ -4,6 +4,7 @@ use std::{
     collections::BTreeMap,
     fs::File,
     io::{self, Read},
+    iter,
     path::{Path, PathBuf},
 };
 
@@ -17,6 +18,10 @@ const STDIN_PATH: &str = "-";
 const STDIN_NAME: &str = "<stdin>";
 /// The maximum size of one input. A chart with many CRDs renders a few megabytes.
 const MAX_INPUT_MIB: u64 = 64;
+/// The maximum number of policies in all inputs, valid or not.
+const MAX_POLICIES: usize = 50_000;
+/// How many policies are loaded into one engine, where each takes about 100 kB.
+const BATCH_SIZE: usize = 100;
 
 /// Policies in which a name must be unique, because they have the same directory and namespace.
 /// Overlays for two clusters may well repeat a name.
@@ -25,10 +30,11 @@ type GroupKey = (PathBuf, String);
 /// What the inputs contain.
 #[derive(Default)]
 pub(super) struct Manifests {
-    /// The valid policies, by their names in the report.
-    pub(super) groups: BTreeMap<GroupKey, BTreeMap<String, PolicyFile>>,
+    /// The valid policies. The `file` of each is its name in the report.
+    pub(super) groups: BTreeMap<GroupKey, Vec<LoadedPolicy>>,
     /// The lines for everything else.
     pub(super) report: Report,
+    policy_count: usize,
 }
 
 impl Manifests {
@@ -81,18 +87,32 @@ impl Manifests {
     fn add_input(&mut self, name: &str, directory: &Path, input: io::Result<impl Read>) {
         let result = read_text(input).and_then(|text| self.add_documents(name, directory, &text));
         if let Err(error) = result {
-            self.report.reject(name, error);
+            self.reject(name, &error);
+        }
+    }
+
+    fn reject(&mut self, name: &str, error: &LoadError) {
+        self.report.reject(name, error);
+        if matches!(error, LoadError::Parse(_)) {
+            self.report.advise_rendering();
         }
     }
 
     fn add_documents(&mut self, name: &str, directory: &Path, text: &str) -> Result<(), LoadError> {
-        let documents = documents::split(text)?;
-        match documents
-            .iter()
-            .filter(|document| !document.is_policy)
-            .count()
-        {
-            0 if documents.is_empty() => self.report.note(name, "skipped, because it is empty"),
+        let room = MAX_POLICIES - self.policy_count;
+        let documents = documents::split(text, room)?;
+        if documents.policies.len() > room {
+            let problem = format_args!(
+                "the input has more than {MAX_POLICIES} policies; check it in several runs"
+            );
+            self.report.reject(name, problem);
+            return Ok(());
+        }
+        self.policy_count += documents.policies.len();
+
+        let document_count = documents.policies.len() + documents.other_count;
+        match documents.other_count {
+            0 if document_count == 0 => self.report.note(name, "skipped, because it is empty"),
             0 => {}
             1 => self.report.note(name, "skipped 1 document of another kind"),
             count => self.report.note(
@@ -101,8 +121,8 @@ impl Manifests {
             ),
         }
 
-        for document in documents.iter().filter(|document| document.is_policy) {
-            let name = match documents.len() {
+        for document in documents.policies {
+            let name = match document_count {
                 1 => name.to_owned(),
                 _ => format!("{name}:{}", document.position()),
             };
@@ -111,17 +131,34 @@ impl Manifests {
             match policy.and_then(|policy| LoadedPolicy::new(&policy, &name, "")) {
                 Ok(policy) => {
                     let key = (directory.to_owned(), policy.settings.namespace.to_string());
-                    let file = PolicyFile {
-                        hash: String::new(),
-                        policy: Ok(policy),
-                    };
-                    self.groups.entry(key).or_default().insert(name, file);
+                    self.groups.entry(key).or_default().push(policy);
                 }
-                Err(error) => self.report.reject(&name, error),
+                Err(error) => self.reject(&name, &error),
             }
         }
         Ok(())
     }
+}
+
+/// Splits a group into the files for one engine at a time. Policies with the same name stay
+/// together, so that their engine finds the conflict.
+pub(super) fn into_batches(
+    mut group: Vec<LoadedPolicy>,
+) -> impl Iterator<Item = BTreeMap<String, PolicyFile>> {
+    let to_file = |policy: LoadedPolicy| {
+        let name = policy.settings.origin.file.clone();
+        let (hash, policy) = (String::new(), Ok(policy));
+        (name, PolicyFile { hash, policy })
+    };
+
+    group.sort_by(|a, b| a.settings.name.cmp(&b.settings.name));
+    let mut policies = group.into_iter().peekable();
+    iter::from_fn(move || {
+        let batch: Vec<_> = policies.by_ref().take(BATCH_SIZE).collect();
+        let last_name = batch.last()?.settings.name.clone();
+        let duplicates = iter::from_fn(|| policies.next_if(|it| it.settings.name == last_name));
+        Some(batch.into_iter().chain(duplicates).map(to_file).collect())
+    })
 }
 
 fn read_text(input: io::Result<impl Read>) -> Result<String, LoadError> {

@@ -14,6 +14,7 @@ pub(super) struct Report {
     lines: Vec<(String, String)>,
     has_policy: bool,
     has_problem: bool,
+    advises_rendering: bool,
 }
 
 impl Report {
@@ -30,6 +31,11 @@ impl Report {
 
     pub(super) fn reject(&mut self, source: &str, message: impl Display) {
         self.reject_as(source, reasons::INVALID, message);
+    }
+
+    /// Ends the report with the advice for a file that kubectl never gets as it is.
+    pub(super) const fn advise_rendering(&mut self) {
+        self.advises_rendering = true;
     }
 
     fn reject_as(&mut self, source: &str, reason: &str, message: impl Display) {
@@ -86,6 +92,13 @@ impl Display for Report {
             writeln!(f, "{source}: {text}")?;
         }
 
+        if self.advises_rendering {
+            writeln!(
+                f,
+                "note: for a patch or a template, check the rendered output instead, as in \
+                 `kubectl kustomize DIR | pawl-sidecar --check -`"
+            )?;
+        }
         if !self.has_policy && !self.has_problem {
             writeln!(
                 f,
