@@ -28,6 +28,21 @@ pub(super) fn parse_annotation(text: &str) -> Result<LeaderKey, PodRefusal> {
     })
 }
 
+/// Returns a warning if the key looks like several. It is a valid key, but the application probably
+/// never locks it.
+pub(super) fn list_warning(leader: &LeaderKey) -> Option<String> {
+    let key = leader.key.as_str();
+    let mut later_words = key.split([' ', ';']).skip(1);
+
+    (key.contains(',') || later_words.any(|word| word.contains('/'))).then(|| {
+        format!(
+            "{LEADER}: names one key, not a list, so the pod gets its label only while it holds \
+             the key {}",
+            quote(key)
+        )
+    })
+}
+
 /// Returns the value of the sidecar's variable, in which the kubelet must not expand `$(NAME)`.
 pub(super) fn env_value(leader: &LeaderKey) -> String {
     leader.to_string().replace('$', "$$")

@@ -25,7 +25,7 @@ use super::{
     mesh::{self, ExcludedPorts},
     no_proxy,
     pod::{INIT_CONTAINERS, RawContainer, RawPod},
-    pod_resources,
+    pod_resources, qos,
     references::ReferencedObjects,
     refusal::PodRefusal,
     resources, volumes,
@@ -99,6 +99,7 @@ fn inject(
 ) -> PodMutation {
     let mut builder = PatchBuilder::for_new_pod(pod);
     let mut warnings = shared_process_warnings(pod);
+    warnings.extend(settings.leader.as_ref().and_then(leader::list_warning));
 
     let secrets = volumes::secrets(policies);
     let backend_kind =
@@ -124,7 +125,6 @@ fn inject(
         resources::choose(settings.resources.as_ref(), policies, &defaults.resources);
     warnings.extend(builder.make_room(pod, &mut resources));
     let sidecar = container::build_sidecar(config, settings, required, &resources);
-    warnings.extend(resources::qos_warning(pod, &resources));
 
     let sidecar_index = mesh::sidecar_index(pod);
     let existing = &pod.spec()[INIT_CONTAINERS];
@@ -171,6 +171,7 @@ fn inject(
     builder.add(&["metadata", "annotations", INJECTED], version.into());
 
     let patch = builder.build();
+    warnings.extend(qos::warning(pod, &patch));
     PodMutation { patch, warnings }
 }
 

@@ -38,7 +38,7 @@ pub(super) fn make_room(pod: RawPod<'_>, sidecar: &mut SidecarResources) -> PodR
             continue;
         };
         let mut granted = wanted.as_millionths();
-        let used = containers_request(pod, name);
+        let used = containers_total(pod, |it| millionths(&it["requests"][name]));
 
         let pod_limit = millionths(&pod_level["limits"][name]);
         if let Some(pod_limit) = pod_limit {
@@ -81,16 +81,19 @@ pub(super) fn make_room(pod: RawPod<'_>, sidecar: &mut SidecarResources) -> PodR
     room
 }
 
-/// Returns the most that the pod's containers request at one time, in millionths, or `None` if none
-/// of them requests the resource.
-fn containers_request(pod: RawPod<'_>, name: &str) -> Option<u128> {
+/// Returns the most that the pod's containers have at one time of the amount that `select` reads
+/// from their `resources`, or `None` if none of them has it.
+pub(super) fn containers_total(
+    pod: RawPod<'_>,
+    select: impl Fn(&Value) -> Option<u128>,
+) -> Option<u128> {
     let mut running = 0_u128;
     let mut peak = None;
     for container in pod.containers() {
-        let Some(request) = millionths(&container.value["resources"]["requests"][name]) else {
+        let Some(amount) = select(&container.value["resources"]) else {
             continue;
         };
-        let total = running.saturating_add(request);
+        let total = running.saturating_add(amount);
         peak = peak.max(Some(total));
 
         // An ordinary init container ends before the next container starts.
@@ -101,6 +104,6 @@ fn containers_request(pod: RawPod<'_>, name: &str) -> Option<u128> {
     peak
 }
 
-fn millionths(amount: &Value) -> Option<u128> {
+pub(super) fn millionths(amount: &Value) -> Option<u128> {
     Some(Quantity::deserialize(amount).ok()?.as_millionths())
 }

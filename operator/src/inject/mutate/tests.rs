@@ -14,6 +14,7 @@ mod leader;
 mod meshes;
 mod pod_resources;
 mod properties;
+mod qos;
 
 fn mutate(
     config: &WebhookConfig,

@@ -86,3 +86,20 @@ fn the_label_is_refused_in_a_template() {
 
     assert!(refusal_message(&pod).starts_with("pawl.dev/leading: is set by the operator"));
 }
+
+#[test]
+fn a_key_that_looks_like_a_list_causes_a_warning() {
+    for (leader, is_list) in [
+        ("leases/a, leases/b", true),
+        ("leases/a,b", true),
+        ("leases/a leases/b", true),
+        ("leases/a;leases/b", true),
+        ("leases/web/leader", false),
+        ("leases/web/the leader", false),
+    ] {
+        let warnings = review_and_patch(&mut pod_with_leader(leader));
+
+        let is_about_key = |it: &String| it.starts_with("pawl.dev/leader: names one key");
+        assert_eq!(warnings.iter().any(is_about_key), is_list, "{leader}");
+    }
+}
