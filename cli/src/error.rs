@@ -31,6 +31,12 @@ pub(crate) enum CliError {
     /// The arguments or the request are invalid, so retrying would not help.
     #[error("{0}")]
     Usage(String),
+    /// The sidecar does not have the selected policy. `has_others` says whether it has any.
+    #[error("{detail}; check --policy (PAWL_POLICY)")]
+    UnknownPolicy { detail: String, has_others: bool },
+    /// The sidecar knows the policy, but grants nothing while that moves.
+    #[error("{0}")]
+    PolicyMoving(String),
     /// The sidecar or its backend cannot serve the request right now.
     #[error("{0}")]
     Unavailable(String),
@@ -97,6 +103,11 @@ impl CliError {
             Some("backend_config" | "backend_tls" | "backend_unsafe") => {
                 Self::Misconfigured(detail)
             }
+            Some("policy_not_ready")
+                if matches!(problem["reason"].as_str(), Some("HeldBack" | "Draining")) =>
+            {
+                Self::PolicyMoving(detail)
+            }
             _ => Self::Unavailable(detail),
         }
     }
@@ -114,16 +125,20 @@ impl CliError {
 
     /// Returns whether the sidecar or its backend cannot serve requests, so that a retry may help.
     pub(crate) const fn is_outage(&self) -> bool {
-        matches!(self, Self::Unavailable(_) | Self::Misconfigured(_))
+        matches!(
+            self,
+            Self::Unavailable(_) | Self::Misconfigured(_) | Self::PolicyMoving(_)
+        )
     }
 
     pub(crate) fn exit_code(&self) -> u8 {
         match self {
             Self::AlreadyDone(_) => 0,
-            Self::Usage(_) | Self::AbovePolicyMaxHold(_) => EXIT_USAGE,
-            Self::Unavailable(_) | Self::Misconfigured(_) | Self::Recovering { .. } => {
-                EXIT_UNAVAILABLE
-            }
+            Self::Usage(_) | Self::UnknownPolicy { .. } | Self::AbovePolicyMaxHold(_) => EXIT_USAGE,
+            Self::Unavailable(_)
+            | Self::Misconfigured(_)
+            | Self::PolicyMoving(_)
+            | Self::Recovering { .. } => EXIT_UNAVAILABLE,
             Self::Held(_) | Self::Blocked(_) => EXIT_BUSY,
             Self::Lost(_) | Self::LostKey { .. } | Self::LeaseEnded(_) | Self::NotMarked(_) => {
                 EXIT_LOST

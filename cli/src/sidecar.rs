@@ -434,6 +434,14 @@ impl<'a> SidecarClient<'a> {
             {
                 CliError::NotBroken(problem.clone())
             }
+            404 if let Some(policies) = problem["policies"].as_array()
+                && (problem["code"] == "unknown_policy" || policies.is_empty()) =>
+            {
+                CliError::UnknownPolicy {
+                    detail: detail.into(),
+                    has_others: !policies.is_empty(),
+                }
+            }
             404 if problem["code"] != "unknown_lease" => {
                 CliError::Usage(format!("{detail}; check --policy (PAWL_POLICY)"))
             }

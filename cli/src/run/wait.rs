@@ -125,6 +125,8 @@ pub(super) struct LeaseWaiter<'a> {
     report_at: Instant,
     /// Whether this wait has reported a [`CliError::Misconfigured`].
     has_warned: bool,
+    /// Whether a response has shown that the policy's name is no typo.
+    has_seen_policy: bool,
 }
 
 impl<'a> LeaseWaiter<'a> {
@@ -150,6 +152,7 @@ impl<'a> LeaseWaiter<'a> {
             reported: None,
             report_at: Instant::default(),
             has_warned: false,
+            has_seen_policy: false,
         }
     }
 
@@ -181,7 +184,9 @@ impl<'a> LeaseWaiter<'a> {
             self.handle_signals(signals)?;
             // Read the clock first, so that a response that arrived during a pause is no timeout.
             let is_timed_out = self.limit.is_timed_out();
-            match stream.try_next() {
+            let event = stream.try_next();
+            self.has_seen_policy |= !matches!(event, None | Some(StreamEvent::Failed(_)));
+            match event {
                 Some(StreamEvent::Granted(payload)) => {
                     return Ok(self.accept_grant(payload, stream, sent_at));
                 }
@@ -389,9 +394,28 @@ impl<'a> LeaseWaiter<'a> {
         self.sleep(STANDBY_DELAY, signals)
     }
 
+    /// Lets a standby wait for a policy that was deleted, as it is for a move, or that is yet to
+    /// come. Any other unknown name is probably a typo.
+    fn await_missing_policy(&mut self, error: CliError) -> CliError {
+        self.has_seen_policy |= matches!(
+            error,
+            CliError::PolicyMoving(_) | CliError::Recovering { .. } | CliError::Misconfigured(_)
+        );
+
+        match error {
+            CliError::UnknownPolicy { detail, has_others }
+                if self.options.standby && (self.has_seen_policy || !has_others) =>
+            {
+                CliError::Misconfigured(format!("{detail}; waiting until the policy is created"))
+            }
+            other => other,
+        }
+    }
+
     /// Reports an error, and returns the delay before the next retry. Returns the error instead if
     /// it should not be retried.
     fn report_retry(&mut self, error: CliError) -> Result<Duration, CliError> {
+        let error = self.await_missing_policy(error);
         let message = format!("retrying: {error}");
         let is_misconfigured = matches!(error, CliError::Misconfigured(_));
         let has_time_left = match self.limit.give_up_at {

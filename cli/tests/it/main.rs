@@ -21,4 +21,5 @@ mod plugin;
 mod refusals;
 mod run;
 mod show;
+mod standby;
 mod steps;
