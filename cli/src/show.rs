@@ -26,7 +26,7 @@ const MAX_LISTED: u64 = 1_000;
 pub(crate) struct ShowOptions {
     /// The output format: text, or json for the API's response
     #[arg(short, long, default_value = "text", value_name = "FORMAT")]
-    output: OutputFormat,
+    pub(crate) output: OutputFormat,
     #[command(flatten)]
     pub(crate) sidecar: sidecar::SidecarOptions,
 }
@@ -413,22 +413,31 @@ pub(crate) fn format_table<const N: usize>(
     header: [&str; N],
     rows: impl Iterator<Item = [String; N]>,
 ) -> Option<String> {
-    let rows = rows.map(|row| row.map(|cell| printable(&cell)));
-    let rows: Vec<_> = iter::once(header.map(String::from)).chain(rows).collect();
-    if rows.len() == 1 {
-        return None;
-    }
+    let rows: Vec<_> = rows.collect();
+    display_table(header, rows.into_iter()).map(|table| table.to_string())
+}
 
-    let widths: [usize; N] = std::array::from_fn(|column| {
-        let widths = rows.iter().map(|row| row[column].chars().count());
-        widths.max().unwrap_or_default()
+/// Like [`format_table`], for a table that is too long to keep in memory. It iterates over the
+/// rows twice.
+pub(crate) fn display_table<const N: usize>(
+    header: [&str; N],
+    rows: impl Iterator<Item = [String; N]> + Clone,
+) -> Option<impl Display> {
+    rows.clone().next()?;
+    let rows = rows.map(|row| row.map(|cell| printable(&cell)));
+    let rows = iter::once(header.map(String::from)).chain(rows);
+
+    let widths = rows.clone().fold([0; N], |widths, row| {
+        std::array::from_fn(|column| widths[column].max(row[column].chars().count()))
     });
 
-    let format_row = |row: &[String; N]| {
-        let cells: [String; N] =
-            std::array::from_fn(|column| format!("{:1$}", row[column], widths[column]));
-        cells.join("  ").trim_end().to_owned()
-    };
-
-    Some(rows.iter().map(format_row).collect::<Vec<_>>().join("\n"))
+    Some(std::fmt::from_fn(move |f| {
+        for (number, row) in rows.clone().enumerate() {
+            let cells: [String; N] =
+                std::array::from_fn(|column| format!("{:1$}", row[column], widths[column]));
+            let separator = if number == 0 { "" } else { "\n" };
+            write!(f, "{separator}{}", cells.join("  ").trim_end())?;
+        }
+        Ok(())
+    }))
 }

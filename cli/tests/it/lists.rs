@@ -12,14 +12,12 @@ use pawl_fixtures::{
 };
 use serde_json::{Value, json};
 
-/// Runs `pawl list --all` against a server that gives these responses in turn, and returns its
-/// output.
-fn list_from(responses: &[(u16, Value)], exit_code: i32) -> String {
+/// Starts a server that gives these responses in turn. Returns the arguments that list its keys.
+fn serve_list(responses: impl Iterator<Item = (u16, Value)> + Send + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
-    let responses = responses.to_vec();
     thread::spawn(move || {
-        for ((status, body), socket) in responses.into_iter().zip(listener.incoming()) {
+        for ((status, body), socket) in responses.zip(listener.incoming()) {
             let mut socket = socket.unwrap();
             let mut lines = BufReader::new(&socket).lines();
             while !lines.next().unwrap().unwrap().is_empty() {}
@@ -34,12 +32,24 @@ fn list_from(responses: &[(u16, Value)], exit_code: i32) -> String {
         }
     });
 
-    let arguments = format!("list --all --sidecar http://{address}");
+    format!("list --all --sidecar http://{address}")
+}
+
+/// Runs `pawl list --all` against a server that gives these responses in turn, and returns its
+/// output.
+fn list_from(responses: &[(u16, Value)], exit_code: i32) -> String {
+    let arguments = serve_list(Vec::from(responses).into_iter());
     CliFixture::new("").pawl(&arguments).assert_exit(exit_code)
 }
 
 fn page(names: &[&str], next_cursor: Option<&str>) -> (u16, Value) {
-    let holders = json!([{ "owner": "ann", "mode": "exclusive" }]);
+    let holders = json!([{
+        "owner": "pipeline-7",
+        "host": "web-2",
+        "mode": "exclusive",
+        "fencingToken": 1_838_506_218_256_384_u64,
+        "heldForMs": 250_000,
+    }]);
     let held = |name| json!({ "key": name, "reason": "held", "holders": holders });
     let keys: Value = names.iter().map(held).collect();
     (
@@ -73,6 +83,32 @@ fn a_list_that_is_cut_short_says_so_and_all_has_every_key() {
 
     let some: Value = serde_json::from_str(&list("--all k/199 -o json")).unwrap();
     assert_eq!(some["keys"].as_array().unwrap().len(), 10);
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn a_long_list_needs_at_most_five_times_the_memory_of_its_output() {
+    const PAGES: usize = 160;
+    const KEYS_PER_PAGE: usize = 250;
+    const MEMORY_KIB: usize = 15_000;
+
+    let full_page = |number: usize| {
+        let names = (0..KEYS_PER_PAGE).map(|it| format!("tenant/{number:03}/order/{it:04}"));
+        let names: Vec<_> = names.collect();
+        let names: Vec<_> = names.iter().map(String::as_str).collect();
+        page(&names, (number + 1 < PAGES).then_some("next"))
+    };
+
+    for format in ["text", "json"] {
+        let arguments = serve_list((0..PAGES).map(full_page));
+        let fixture = CliFixture::new("");
+        let line = format!("ulimit -d {MEMORY_KIB}; pawl {arguments} -o {format} > out");
+        fixture.shell(&line).assert_exit(0);
+
+        let output = fixture.read("out");
+        assert_eq!(output.matches("tenant/").count(), PAGES * KEYS_PER_PAGE);
+        assert!(5 * output.len() >= MEMORY_KIB * 1024, "{}", output.len());
+    }
 }
 
 #[test]
