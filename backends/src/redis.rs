@@ -502,7 +502,7 @@ impl Backend for RedisBackend {
     ) -> Result<KeyPage, BackendError> {
         let call = self
             .manager
-            .call(|connection| async move { self.scripts.scan(&connection, prefix, cursor).await });
+            .call(|connection| async move { self.list_page(&connection, prefix, cursor).await });
         Ok(call.await?.response)
     }
 

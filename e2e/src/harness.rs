@@ -26,6 +26,7 @@
 pub use busy_key::use_key_rapidly;
 pub use events::{is_wakeup, next_stream_event};
 pub use handle::{BackendHandle, assert_busy, assert_extended, expect_response};
+pub use lists::DISTANT_ROUND_TRIP;
 pub use marks::{done_request, forget_request, occurrence};
 pub use pawl_fixtures::wait::{Poller, TIMEOUT, wait_for};
 pub use requests::{

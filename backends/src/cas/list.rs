@@ -19,9 +19,6 @@ use super::{
     unreadable_record_error,
 };
 
-/// How many heartbeats a list reads at a time.
-const MAX_CONCURRENT_READS: usize = 8;
-
 impl<S: Store> CasBackend<S> {
     /// Implements [`pawl_lock::Backend::list_keys`].
     pub(super) async fn list_records(
@@ -29,13 +26,13 @@ impl<S: Store> CasBackend<S> {
         prefix: &KeyPrefix,
         cursor: Option<&str>,
     ) -> Result<KeyPage, BackendError> {
-        let page = self.store.list(cursor.map(String::from)).await?;
+        let page = self.store.list_quickly(cursor.map(String::from)).await?;
 
         let mut keys = Vec::new();
         let mut held = Vec::new();
         for (name, stored) in page.records {
-            let key = match name {
-                RecordName::Lock(key) if prefix.matches(&key) => key,
+            let key = match &name {
+                RecordName::Lock(key) if prefix.matches(key) => key.clone(),
                 _ => continue,
             };
             match RecordSnapshot::parse(&key, &stored) {
@@ -43,8 +40,11 @@ impl<S: Store> CasBackend<S> {
                     held.push((key, record));
                 }
                 Ok(_) => {}
-                // An inspection says what is wrong with it.
-                Err(_) => keys.push(ListedKey::name_only(key)),
+                Err(error) => {
+                    let inspection =
+                        Err(unreadable_record_error(&self.store.location(&name), &error));
+                    keys.push(ListedKey { key, inspection });
+                }
             }
         }
 
@@ -76,7 +76,7 @@ impl<S: Store> CasBackend<S> {
         }
         stream::iter(heartbeats)
             .map(|id| self.read_heartbeat(id))
-            .buffer_unordered(MAX_CONCURRENT_READS)
+            .buffer_unordered(S::MAX_CONCURRENT_READS)
             .try_collect::<()>()
             .await?;
 
@@ -85,7 +85,7 @@ impl<S: Store> CasBackend<S> {
             inspection.is_recovering = is_recovering;
             ListedKey {
                 key,
-                inspection: Some(inspection),
+                inspection: Ok(inspection),
             }
         });
         Ok(listed.collect())

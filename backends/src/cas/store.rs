@@ -276,6 +276,10 @@ pub trait Store: Send + Sync + 'static {
     /// costs a further round trip if the cached record is outdated.
     const LARGE_RECORD_CLAIMS: usize = 5;
 
+    /// How many reads a list of keys sends at a time. A store that needs a connection for each
+    /// read sets a lower limit.
+    const MAX_CONCURRENT_READS: usize = 500;
+
     /// Returns the target interval between writes that refresh the queue entries of one record,
     /// however many waiters it has.
     fn queue_write_interval(&self) -> Duration {
@@ -377,6 +381,16 @@ pub trait Store: Send + Sync + 'static {
         &self,
         cursor: Option<String>,
     ) -> impl Future<Output = Result<RecordPage, BackendError>> + Send;
+
+    /// Like [`Self::list`], for a caller that has only the time of one call. It takes at most two
+    /// round trips, and returns at most [`Self::MAX_CONCURRENT_READS`] records, so that a third
+    /// round trip can read a heartbeat for each.
+    fn list_quickly(
+        &self,
+        cursor: Option<String>,
+    ) -> impl Future<Output = Result<RecordPage, BackendError>> + Send {
+        self.list(cursor)
+    }
 
     /// Returns whether the server can delete records safely. If not, nothing is swept.
     fn may_delete(&self) -> impl Future<Output = Result<bool, BackendError>> + Send {

@@ -27,7 +27,7 @@ impl EncodedPage {
         let keys = self.keys.into_iter().map(|(key, inspection)| {
             Ok(ListedKey {
                 key: decode_key(&key).ok_or(PostgresError::Protocol("invalid key"))?,
-                inspection: Some(inspection.decode()?),
+                inspection: Ok(inspection.decode()?),
             })
         });
         Ok(KeyPage {

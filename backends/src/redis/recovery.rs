@@ -223,6 +223,12 @@ impl RecoveryPause {
         Ok(pause_end.map_or_default(|end| end.saturating_since(self.clock.now())))
     }
 
+    /// Returns whether the last check on a connection has found a pause that still lasts.
+    pub(super) fn is_known_to_last(&self, connection: &RedisConnection) -> bool {
+        let known = connection.checked_record.load_full();
+        known.and_then(|record| record.pause_end) > Some(self.clock.now())
+    }
+
     /// Records that a call which has just completed may have granted or extended a hold.
     pub(super) fn record_hold(&self, connection: &RedisConnection, ttl: Duration) {
         if let Some(record) = &*connection.checked_record.load() {

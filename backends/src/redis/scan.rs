@@ -1,35 +1,77 @@
-//! Lists the keys of one server with `SCAN`.
+//! Lists the keys of one server. One script finds them with `SCAN`, and another reads their states.
 //!
 //! `SCAN` returns every key that exists throughout, but may repeat one. Its cursor depends on a
 //! hash seed of the server's process, so ours also names that process: `RUN_ID.CURSOR`.
 
+use std::error::Error as _;
+
 use pawl_lock::{
     BackendError, Key, KeyPrefix,
-    backend::{ErrorCategory, KeyPage, ListedKey},
+    backend::{ErrorCategory, KeyInspection, KeyPage, ListedKey, status_reasons},
 };
-use redis::Value;
+use redis::{RedisError, Value};
 
 use super::{
+    RedisBackend,
     calls::ScriptClient,
     connection::{RedisConnection, ScriptInvocation},
-    reply::unexpected_reply,
-    scripts::SCAN,
+    errors::RedisBackendError,
+    reply::{parse_inspection, unexpected_reply},
+    scripts::{INSPECT_BATCH, SCAN},
 };
 
-/// About how many of the server's keys one step looks at, whoever they belong to.
+/// About how many of the server's keys one page looks at, whoever they belong to.
 const KEYS_PER_STEP: usize = 250;
 
 /// The cursor with which `SCAN` starts, and which it returns at the end.
 const FIRST_CURSOR: &str = "0";
 
-impl ScriptClient {
-    /// Implements [`pawl_lock::Backend::list_keys`] for the keys on one server.
-    pub(crate) async fn scan(
+/// What one step of a scan has found.
+pub(crate) struct ScanStep {
+    /// The keys that may be held.
+    pub(crate) keys: Vec<Key>,
+    /// The cursor of the next step, or `None` if the scan is complete.
+    pub(crate) next_cursor: Option<String>,
+}
+
+impl RedisBackend {
+    /// Implements [`pawl_lock::Backend::list_keys`].
+    pub(super) async fn list_page(
         &self,
         connection: &RedisConnection,
         prefix: &KeyPrefix,
         cursor: Option<&str>,
     ) -> Result<KeyPage, BackendError> {
+        let step = self.scripts.scan(connection, prefix, cursor, KEYS_PER_STEP);
+        let ScanStep { keys, next_cursor } = step.await?;
+        let inspections = self.scripts.inspect_batch(connection, &keys).await?;
+
+        // A new check of the pause would write.
+        let is_recovering = self.recovery.is_known_to_last(connection);
+        let keys = keys.into_iter().zip(inspections).map(|(key, inspection)| {
+            let inspection = inspection.map(|inspection| KeyInspection {
+                is_recovering,
+                ..inspection
+            });
+            ListedKey { key, inspection }
+        });
+        Ok(KeyPage {
+            keys: keys.collect(),
+            next_cursor,
+        })
+    }
+}
+
+impl ScriptClient {
+    /// Looks at about `count` of the server's keys, or at fewer if they have many holders or
+    /// waiters.
+    pub(crate) async fn scan(
+        &self,
+        connection: &RedisConnection,
+        prefix: &KeyPrefix,
+        cursor: Option<&str>,
+        count: usize,
+    ) -> Result<ScanStep, BackendError> {
         let process = format!("{}.", connection.server_info().run_id);
         let cursor = cursor.map_or(Some(FIRST_CURSOR), |it| it.strip_prefix(&process));
         let cursor = cursor.ok_or_else(BackendError::stale_cursor)?;
@@ -38,9 +80,9 @@ impl ScriptClient {
         let start = escape_glob(&format!("{}{}", self.prefix, prefix.as_str()));
         let mut script = ScriptInvocation::new(&SCAN, 0);
         script.arg(cursor).arg(format_args!("{start}*}}"));
-        script.arg(KEYS_PER_STEP);
+        script.arg(count);
 
-        let reply = match connection.invoke(&script).await? {
+        let reply = match connection.invoke(&script).await.map_err(explain_refusal)? {
             Value::Array(reply) => reply,
             Value::BulkString(text) if text == b"forbidden" => return Err(forbidden_error()),
             _ => return Err(unexpected_reply()),
@@ -49,11 +91,38 @@ impl ScriptClient {
         let next = next.ok_or_else(unexpected_reply)?;
 
         let names = reply[1..].iter().filter_map(as_text);
-        let keys = names.filter_map(|name| self.key_of_head(name));
-        Ok(KeyPage {
-            keys: keys.map(ListedKey::name_only).collect(),
+        Ok(ScanStep {
+            keys: names.filter_map(|name| self.key_of_head(name)).collect(),
             next_cursor: (next != FIRST_CURSOR).then(|| format!("{process}{next}")),
         })
+    }
+
+    /// Returns the state of each key, or why its value cannot be read. It ignores the recovery
+    /// pause.
+    pub(crate) async fn inspect_batch(
+        &self,
+        connection: &RedisConnection,
+        keys: &[Key],
+    ) -> Result<Vec<Result<KeyInspection, BackendError>>, BackendError> {
+        if keys.is_empty() {
+            return Ok(Vec::new());
+        }
+
+        let mut script = ScriptInvocation::new(&INSPECT_BATCH, 0);
+        for key in keys {
+            script.arg(format_args!("{}{key}}}", self.prefix));
+        }
+        let states = match connection.invoke(&script).await.map_err(explain_refusal)? {
+            Value::Array(states) if states.len() == keys.len() => states,
+            _ => return Err(unexpected_reply()),
+        };
+
+        let parse = |state| match as_text(state)? {
+            "unreadable" => Some(Err(RedisBackendError::unknown_format().into())),
+            text => parse_inspection(text).map(Ok),
+        };
+        let inspections: Option<_> = states.iter().map(parse).collect();
+        inspections.ok_or_else(unexpected_reply)
     }
 
     /// Returns the key whose head has this name, or `None` if no valid key has.
@@ -79,6 +148,27 @@ fn escape_glob(text: &str) -> String {
         pattern.push(character);
     }
     pattern
+}
+
+/// Explains the errors that a script gets because it does not declare its keys.
+fn explain_refusal(error: BackendError) -> BackendError {
+    let source = error
+        .source()
+        .and_then(|it| it.downcast_ref::<RedisError>());
+    let detail = source.and_then(RedisError::detail).unwrap_or_default();
+
+    if detail.contains("without any input keys") {
+        let message = "listing all keys needs a script that declares no keys, which this Redis \
+                       server refuses, as ElastiCache Serverless does; use `pawl who` for one key";
+        BackendError::not_applied(ErrorCategory::Config, message)
+            .with_reason(status_reasons::VERSION_UNSUPPORTED)
+    } else if detail.contains("non local key") {
+        let message = "a key's Redis Cluster slot is migrating to another node: wait for the \
+                       resharding to finish or, if it was interrupted, run `redis-cli --cluster fix`";
+        BackendError::not_applied(ErrorCategory::Unavailable, message)
+    } else {
+        error
+    }
 }
 
 fn forbidden_error() -> BackendError {

@@ -158,13 +158,24 @@ pub static INSPECT: LazyLock<Script> = script!(
     include_str!("scripts/clock.lua"),
     include_str!("scripts/pause.lua"),
     include_str!("scripts/common.lua"),
+    include_str!("scripts/key_state.lua"),
     include_str!("scripts/inspect.lua")
+);
+
+/// Like [`INSPECT`], for the keys of a list.
+pub static INSPECT_BATCH: LazyLock<Script> = script!(
+    "#!lua flags=no-writes,allow-cross-slot-keys\n",
+    include_str!("scripts/prelude.lua"),
+    include_str!("scripts/clock.lua"),
+    include_str!("scripts/common.lua"),
+    include_str!("scripts/key_state.lua"),
+    include_str!("scripts/inspect_batch.lua")
 );
 
 /// Takes one step of a scan for keys that may be held.
 pub static SCAN: LazyLock<Script> = script!(
     "#!lua flags=no-writes,allow-cross-slot-keys\n",
-    include_str!("scripts/scan_prelude.lua"),
+    include_str!("scripts/prelude.lua"),
     include_str!("scripts/clock.lua"),
     include_str!("scripts/scan.lua")
 );

@@ -2,6 +2,7 @@
 //!
 //! A held key is on a majority of the nodes, so complete scans of any majority find it. A node that
 //! fails is left out from then on. The nodes scan in different orders, so a long list repeats keys.
+//! All nodes then report the states of the keys that any of them has found.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -9,12 +10,16 @@ use std::{
 };
 
 use pawl_lock::{
-    BackendError, KeyPrefix,
+    BackendError, Key, KeyPrefix,
     backend::{KeyPage, ListedKey},
 };
 use serde::{Deserialize, Serialize};
 
-use super::nodes::NodeSet;
+use super::{nodes::NodeSet, queries::InspectionVotes};
+
+/// About how many keys the scans of one page look at together. Each node reads their states in one
+/// script.
+const KEYS_PER_PAGE: usize = 500;
 
 /// How far the scans have come.
 #[derive(Default, Serialize, Deserialize)]
@@ -49,6 +54,7 @@ pub(super) async fn next_page(
     let cursor = Cursor::parse(cursor, nodes.quorum.nodes());
     let Cursor { running, complete } = cursor.ok_or_else(BackendError::stale_cursor)?;
 
+    let count = KEYS_PER_PAGE / nodes.quorum.nodes();
     let timeout = nodes.config.timeout_without_ttl();
     let mut responses = nodes.send_to(running.keys().copied(), timeout, |nodes, index| {
         let cursor = running[&index].clone();
@@ -57,7 +63,10 @@ pub(super) async fn next_page(
             let call = async {
                 let connection = nodes.node(index).connection().await?;
                 let cursor = cursor.as_deref();
-                nodes.scripts.scan(&connection, &prefix, cursor).await
+                nodes
+                    .scripts
+                    .scan(&connection, &prefix, cursor, count)
+                    .await
             };
             (index, call.await)
         }
@@ -71,9 +80,9 @@ pub(super) async fn next_page(
     let mut errors = Vec::new();
     while let Some((index, response)) = responses.next().await {
         match response {
-            Ok(page) => {
-                keys.extend(page.keys.into_iter().map(|listed| listed.key));
-                match page.next_cursor {
+            Ok(step) => {
+                keys.extend(step.keys);
+                match step.next_cursor {
                     None => next.complete += 1,
                     cursor => drop(next.running.insert(index, cursor)),
                 }
@@ -90,7 +99,61 @@ pub(super) async fn next_page(
 
     let is_last = next.running.is_empty();
     Ok(KeyPage {
-        keys: keys.into_iter().map(ListedKey::name_only).collect(),
+        keys: inspect_keys(nodes, keys.into_iter().collect()).await?,
         next_cursor: (!is_last).then(|| serde_json::json!(next).to_string()),
     })
+}
+
+/// Returns each key with the state that a majority of the nodes reports.
+async fn inspect_keys(
+    nodes: &Arc<NodeSet>,
+    keys: Arc<[Key]>,
+) -> Result<Vec<ListedKey>, BackendError> {
+    if keys.is_empty() {
+        return Ok(Vec::new());
+    }
+
+    let mut responses = nodes.broadcast(nodes.config.timeout_without_ttl(), |nodes, index| {
+        let keys = Arc::clone(&keys);
+        async move {
+            let call = async {
+                let connection = nodes.node(index).connection().await?;
+                let inspections = nodes.scripts.inspect_batch(&connection, &keys).await?;
+                Ok::<_, BackendError>((inspections, nodes.ineligibility(index, &connection)))
+            };
+            (index, call.await)
+        }
+    });
+
+    let mut votes: Vec<_> = keys.iter().map(|_| InspectionVotes::default()).collect();
+    let mut responded = 0;
+    let mut errors = Vec::new();
+    while let Some((_, response)) = responses.next().await {
+        match response {
+            Ok((inspections, ineligibility)) => {
+                responded += 1;
+                for (key_votes, inspection) in votes.iter_mut().zip(inspections) {
+                    key_votes.add(inspection.map(|it| (it, ineligibility.clone())));
+                }
+            }
+            Err(error) => errors.push(error),
+        }
+
+        let pending = responses.pending_count();
+        if votes.iter().all(|it| it.is_decided(nodes.quorum, pending)) {
+            break;
+        }
+    }
+    nodes.read_in_background(responses);
+
+    if !nodes.quorum.is_majority(responded) {
+        return Err(nodes.quorum_error(responded, &errors));
+    }
+
+    // A key that still lacks a majority has a value that cannot be read.
+    let listed = keys.iter().zip(votes).map(|(key, key_votes)| ListedKey {
+        key: key.clone(),
+        inspection: key_votes.into_inspection(nodes),
+    });
+    Ok(listed.collect())
 }

@@ -4,7 +4,8 @@ use std::{cmp::Reverse, sync::Arc, time::Duration};
 
 use pawl_lock::{
     BackendError, Key,
-    backend::{ErrorCategory, Finding, KeyInspection, status_reasons},
+    backend::{ErrorCategory, Finding, Holder, KeyInspection, status_reasons},
+    quorum::Quorum,
 };
 
 use super::{
@@ -13,13 +14,82 @@ use super::{
 };
 use crate::redis::{health, reply::ProbeReport};
 
-/// Returns the state of a key as a majority of the nodes reports it, and the highest waiter count
-/// that any node reports.
+/// What the nodes have reported about one key.
+#[derive(Default)]
+pub(super) struct InspectionVotes {
+    responded: usize,
+    voters: usize,
+    waiters: u32,
+    reported: Vec<Holder>,
+    /// For each node that may vote and has no hold, how long ago it lost one.
+    free_nodes: Vec<Option<Duration>>,
+    errors: Vec<BackendError>,
+}
+
+impl InspectionVotes {
+    /// Adds a node's response: its view of the key, and why it may not vote, if that is so.
+    pub(super) fn add(
+        &mut self,
+        response: Result<(KeyInspection, Option<BackendError>), BackendError>,
+    ) {
+        let (inspection, ineligibility) = match response {
+            Ok(response) => response,
+            Err(error) => return self.errors.push(error),
+        };
+
+        self.responded += 1;
+        self.waiters = self.waiters.max(inspection.waiters);
+        if ineligibility.is_none() {
+            self.voters += 1;
+            let is_free = inspection.holders.is_empty();
+            self.free_nodes
+                .extend(is_free.then_some(inspection.lost_for));
+        }
+        self.errors.extend(ineligibility);
+        self.reported.extend(inspection.holders);
+    }
+
+    /// Returns whether the `pending` responses are no longer needed.
+    pub(super) fn is_decided(&self, quorum: Quorum, pending: usize) -> bool {
+        let is_held = || !majority_holders(quorum, self.reported.clone()).is_empty();
+        quorum.is_majority(self.voters)
+            && (is_held() || quorum.is_majority(self.free_nodes.len()))
+            && !may_gain_majority(quorum, &self.reported, pending)
+    }
+
+    /// Returns the state of the key as a majority of the nodes reports it, and the highest waiter
+    /// count that any node reports.
+    pub(super) fn into_inspection(
+        mut self,
+        nodes: &NodeSet,
+    ) -> Result<KeyInspection, BackendError> {
+        let quorum = nodes.quorum;
+        if !quorum.is_majority(self.responded) {
+            return Err(nodes.quorum_error(self.voters, &self.errors));
+        }
+
+        // The lock delay ends once it has passed on a majority.
+        let free_nodes = &mut self.free_nodes;
+        free_nodes.sort_by_key(|lost_for| Reverse(lost_for.unwrap_or(Duration::MAX)));
+        let deciding_node = free_nodes.get(quorum.majority() - 1).or(free_nodes.last());
+        let holders = majority_holders(quorum, self.reported);
+        Ok(KeyInspection {
+            waiters: self.waiters,
+            lost_for: deciding_node.copied().flatten(),
+            is_contended: holders.is_empty()
+                && quorum.is_majority(self.voters)
+                && !quorum.is_majority(free_nodes.len()),
+            is_recovering: nodes.recovery_error(self.voters, &self.errors).is_some(),
+            holders,
+        })
+    }
+}
+
+/// Returns the state of a key as a majority of the nodes reports it.
 pub(super) async fn inspect(
     nodes: &Arc<NodeSet>,
     key: &Key,
 ) -> Result<KeyInspection, BackendError> {
-    let quorum = nodes.quorum;
     let mut responses = nodes.broadcast(nodes.config.timeout_without_ttl(), |nodes, index| {
         let key = key.clone();
         async move {
@@ -32,55 +102,16 @@ pub(super) async fn inspect(
         }
     });
 
-    let mut responded = 0;
-    let mut voters = 0;
-    let mut waiters = 0;
-    let mut reported = Vec::new();
-    // For each node that may vote and has no hold, how long ago it lost one.
-    let mut free_nodes = Vec::new();
-    let mut errors = Vec::new();
+    let mut votes = InspectionVotes::default();
     while let Some((_, response)) = responses.next().await {
-        match response {
-            Ok((inspection, ineligibility)) => {
-                responded += 1;
-                waiters = waiters.max(inspection.waiters);
-                if ineligibility.is_none() {
-                    voters += 1;
-                    free_nodes.extend(inspection.holders.is_empty().then_some(inspection.lost_for));
-                }
-                errors.extend(ineligibility);
-                reported.extend(inspection.holders);
-            }
-            Err(error) => errors.push(error),
-        }
-
-        let is_held = !majority_holders(quorum, reported.clone()).is_empty();
-        if quorum.is_majority(voters)
-            && (is_held || quorum.is_majority(free_nodes.len()))
-            && !may_gain_majority(quorum, &reported, responses.pending_count())
-        {
+        votes.add(response);
+        if votes.is_decided(nodes.quorum, responses.pending_count()) {
             break;
         }
     }
     nodes.read_in_background(responses);
 
-    if !quorum.is_majority(responded) {
-        return Err(nodes.quorum_error(voters, &errors));
-    }
-
-    // The lock delay ends once it has passed on a majority.
-    free_nodes.sort_by_key(|lost_for| Reverse(lost_for.unwrap_or(Duration::MAX)));
-    let deciding_node = free_nodes.get(quorum.majority() - 1).or(free_nodes.last());
-    let holders = majority_holders(quorum, reported);
-    Ok(KeyInspection {
-        waiters,
-        lost_for: deciding_node.copied().flatten(),
-        is_contended: holders.is_empty()
-            && quorum.is_majority(voters)
-            && !quorum.is_majority(free_nodes.len()),
-        is_recovering: nodes.recovery_error(voters, &errors).is_some(),
-        holders,
-    })
+    votes.into_inspection(nodes)
 }
 
 /// Checks the health of all nodes.

@@ -103,9 +103,9 @@ pub trait Backend: Send + Sync + 'static {
     /// from being granted.
     async fn inspect(&self, key: &Key) -> Result<KeyInspection, BackendError>;
 
-    /// Returns a page of the keys that start with `prefix` and may be held: the first one, or the
-    /// one at a [`KeyPage::next_cursor`] for the same prefix. The work of one call is bounded, and
-    /// it writes nothing.
+    /// Returns a page of the keys that start with `prefix` and may be held, each with its state:
+    /// the first page, or the one at a [`KeyPage::next_cursor`] for the same prefix. A call writes
+    /// nothing, does a bounded amount of work, and takes at most three round trips.
     ///
     /// A key that is held from the first call to the last is on at least one page. If that is no
     /// longer certain, the call fails with [`BackendError::stale_cursor`].

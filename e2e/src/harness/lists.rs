@@ -1,13 +1,22 @@
 //! The calls that list keys.
 
-use std::collections::BTreeMap;
+use std::{collections::BTreeMap, time::Duration};
 
+use futures::{StreamExt as _, stream};
 use pawl_lock::{
     BackendError,
     backend::{KeyInspection, KeyPage},
 };
 
-use super::{BackendHandle, expect_response};
+use super::{
+    AcquireRequestExt as _, BackendHandle, acquire_request, assert_extended, expect_response,
+};
+
+/// The round-trip time of a server so distant that a call has time for only four round trips.
+pub const DISTANT_ROUND_TRIP: Duration = Duration::from_millis(400);
+
+/// The call timeout of a default policy.
+const CALL_TIMEOUT: Duration = Duration::from_secs(2);
 
 impl BackendHandle {
     /// Reads one page of the keys that start with `prefix`.
@@ -23,7 +32,48 @@ impl BackendHandle {
         self.backend.list_keys(&prefix, cursor).await
     }
 
-    /// Returns the state of each held key that starts with `prefix`, as the engine finds it.
+    /// Reads one page of all keys.
+    ///
+    /// # Panics
+    /// If that fails, or takes longer than a call of a default policy may.
+    pub async fn list_page_in_time(&self, cursor: Option<&str>) -> KeyPage {
+        let page = tokio::time::timeout(CALL_TIMEOUT, self.list_page("", cursor)).await;
+        let page = page.expect("a page should fit into a call");
+        page.expect("the page should be listed")
+    }
+
+    /// Counts the keys on all pages, each of which is read with [`Self::list_page_in_time`].
+    pub async fn count_keys_in_time(&self) -> usize {
+        let mut page = self.list_page_in_time(None).await;
+        let mut count = page.keys.len();
+        while let Some(cursor) = page.next_cursor {
+            page = self.list_page_in_time(Some(&cursor)).await;
+            count += page.keys.len();
+        }
+        count
+    }
+
+    /// Holds `count` keys, whose names start with `held/`.
+    pub async fn hold_keys(&self, count: usize) {
+        stream::iter(0..count)
+            .for_each_concurrent(16, async |number| {
+                let attempt = acquire_request(&format!("held/{number}"));
+                self.acquire_until_granted(&attempt).await;
+            })
+            .await;
+    }
+
+    /// Holds `count` keys, each with a heartbeat of its own, as that many sidecars would.
+    pub async fn hold_keys_with_own_heartbeats(&self, count: u64) {
+        for number in 0..count {
+            let ttl = Duration::from_secs(100 + number);
+            let attempt = acquire_request(&format!("held/{number}")).with_ttl(ttl);
+            let token = self.acquire_until_granted(&attempt).await.token;
+            assert_extended(self.renew(&attempt, token).await);
+        }
+    }
+
+    /// Returns the state of each held key that starts with `prefix`, and can be read.
     pub async fn list_held(&self, prefix: &str) -> BTreeMap<String, KeyInspection> {
         let mut held = BTreeMap::new();
         let mut cursor = None;
@@ -31,11 +81,9 @@ impl BackendHandle {
             let page =
                 expect_response("list_keys", self.list_page(prefix, cursor.as_deref())).await;
             for listed in page.keys {
-                let inspection = match listed.inspection {
-                    Some(inspection) => inspection,
-                    None => self.inspect(&listed.key).await,
-                };
-                if !inspection.holders.is_empty() {
+                if let Ok(inspection) = listed.inspection
+                    && !inspection.holders.is_empty()
+                {
                     held.insert(listed.key.to_string(), inspection);
                 }
             }

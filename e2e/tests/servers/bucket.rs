@@ -32,6 +32,7 @@ mod ceph;
 mod clocks;
 mod conformance;
 mod hardened;
+mod lists;
 mod minio;
 mod nemesis;
 mod proxy;

@@ -10,6 +10,7 @@ mod confined_logins;
 mod conformance;
 mod fixture;
 mod learner;
+mod lists;
 mod logins;
 mod nemesis;
 mod race;

@@ -4,6 +4,7 @@ mod clocks;
 mod conformance;
 mod faults;
 mod fixture;
+mod lists;
 mod load;
 mod nemesis;
 mod objects;

@@ -24,8 +24,8 @@ const FOREIGN_CURSOR: ApiError = ApiError::InvalidParameter(
     "the cursor is not from this sidecar's list of this policy and prefix; start the list again",
 );
 const STALE_CURSOR: ApiError = ApiError::InvalidParameter(
-    "the backend has restarted, failed over or moved keys since the first page, so the list could \
-     miss some; start it again",
+    "the backend has restarted, failed over, moved keys or compacted its history since the first \
+     page, so the list could miss some keys; start it again",
 );
 
 /// Returns one page of the keys that start with the prefix.

@@ -39,6 +39,7 @@ pub use identity::IdentityHosts;
 
 mod client;
 mod identity;
+mod list;
 mod probe;
 mod proxy;
 mod server;
@@ -48,7 +49,7 @@ mod transport;
 /// The interval between two writes of queue entries to one record. Google Cloud Storage allows only
 /// one write per second to each object.
 pub(crate) const QUEUE_WRITE_INTERVAL: Duration = Duration::from_millis(2_500);
-/// The maximum number of objects in one page of a listing. Each takes a request of its own, and a
+/// The maximum number of objects in one page of a sweep. Each takes a request of its own, and a
 /// sidecar that lives for a few seconds must be able to finish a page.
 const PAGE_SIZE: usize = 100;
 /// The maximum number of concurrent requests of a sweep.
@@ -161,18 +162,6 @@ impl BucketStore {
         Ok(value.map(|value| StoredRecord::new(value.into(), version)))
     }
 
-    /// Reads an object. Returns `None` unless it is a lock or a heartbeat of the scope.
-    async fn get_named_record(
-        &self,
-        path: Path,
-    ) -> Result<Option<(RecordName, StoredRecord)>, BackendError> {
-        Ok(self.get_object(&path).await?.and_then(|stored| {
-            let scope = &self.client.config.scope;
-            let name = RecordName::from_short_name(scope, path.filename()?, &stored.value)?;
-            Some((name, stored))
-        }))
-    }
-
     /// Writes an object if it has the `expected` version or, for `None`, does not exist. Returns
     /// the new version, or `None` if the precondition failed.
     async fn put_object(
@@ -242,6 +231,8 @@ impl BucketStore {
 impl Store for BucketStore {
     const PROFILE: BackendProfile = BackendProfile::BUCKET;
     const READS_FIRST: bool = true;
+    /// The pool keeps this many idle connections.
+    const MAX_CONCURRENT_READS: usize = 32;
 
     fn safety_class(&self) -> SafetyClass {
         self.client.server_check.safety_class()
@@ -298,30 +289,13 @@ impl Store for BucketStore {
     }
 
     async fn list(&self, cursor: Option<String>) -> Result<RecordPage, BackendError> {
-        let store = self.client.object_store()?;
-        let listing = match cursor {
-            Some(cursor) => store.list_with_offset(Some(&self.scope_path), &cursor.into()),
-            None => store.list(Some(&self.scope_path)),
-        };
-        let paths = listing
-            .take(PAGE_SIZE)
-            .map_ok(|object| object.location)
-            .try_collect()
-            .await;
-        let paths: Vec<Path> = self.none_on_conflict(paths)?.unwrap_or_default();
+        self.list_records(cursor, PAGE_SIZE, SWEEP_CONCURRENCY)
+            .await
+    }
 
-        // Only a full page may have a successor, which starts after this page's last path.
-        let next_cursor = paths.get(PAGE_SIZE - 1).map(Path::to_string);
-
-        let records = stream::iter(paths)
-            .map(|path| self.get_named_record(path))
-            .buffer_unordered(SWEEP_CONCURRENCY)
-            .try_collect::<Vec<_>>()
-            .await?;
-        Ok(RecordPage {
-            records: records.into_iter().flatten().collect(),
-            next_cursor,
-        })
+    async fn list_quickly(&self, cursor: Option<String>) -> Result<RecordPage, BackendError> {
+        let size = Self::MAX_CONCURRENT_READS;
+        self.list_records(cursor, size, size).await
     }
 
     async fn may_delete(&self) -> Result<bool, BackendError> {

@@ -72,10 +72,23 @@ impl KubernetesStore {
     fn lease_path(&self, name: &RecordName) -> String {
         format!("/{}", self.lease_mapper.lease_name(name))
     }
+
+    /// Lists a page of at most `limit` of the scope's records.
+    async fn list_scope(
+        &self,
+        cursor: Option<String>,
+        limit: usize,
+    ) -> Result<RecordPage, BackendError> {
+        self.admit().await?;
+        let selector = self.lease_mapper.selector();
+        let (page, _version) = self.list_page(&selector, cursor, limit).await?;
+        Ok(page)
+    }
 }
 
 impl Store for KubernetesStore {
     const PROFILE: BackendProfile = BackendProfile::KUBERNETES;
+    const MAX_CONCURRENT_READS: usize = 64;
 
     async fn admit(&self) -> Result<(), BackendError> {
         self.config.budget.admit(&self.config.clock).await
@@ -130,11 +143,11 @@ impl Store for KubernetesStore {
     }
 
     async fn list(&self, cursor: Option<String>) -> Result<RecordPage, BackendError> {
-        self.admit().await?;
-        let (page, _version) = self
-            .list_page(&self.lease_mapper.selector(), cursor)
-            .await?;
-        Ok(page)
+        self.list_scope(cursor, client::PAGE_SIZE).await
+    }
+
+    async fn list_quickly(&self, cursor: Option<String>) -> Result<RecordPage, BackendError> {
+        self.list_scope(cursor, Self::MAX_CONCURRENT_READS).await
     }
 
     async fn delete(

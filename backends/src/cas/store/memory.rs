@@ -12,13 +12,14 @@
 use std::{
     collections::{BTreeMap, BTreeSet, HashMap},
     fmt,
+    ops::Bound,
     sync::Arc,
     time::Duration,
 };
 
 use parking_lot::Mutex;
 use pawl_kit::clock::Clock;
-use pawl_lock::{BackendError, Instant, backend::BackendProfile, record::RecordVersion};
+use pawl_lock::{BackendError, Instant, Key, backend::BackendProfile, record::RecordVersion};
 use tokio::sync::broadcast::{self, error::RecvError};
 
 use super::{ConditionalWrite, RecordName, RecordPage, Store, StoredRecord, WriteResult};
@@ -31,7 +32,7 @@ use crate::{
 /// How many change notifications are buffered for a backend that lags behind.
 const CHANGE_BUFFER_SIZE: usize = 1_000;
 /// The number of records per page of a listing.
-const PAGE_SIZE: usize = 1_000;
+const PAGE_SIZE: usize = 500;
 
 /// The state that all `memory` backends of a process share.
 pub struct MemoryStore {
@@ -227,18 +228,18 @@ impl Store for ScopedMemoryStore {
         let now = self.clock.now();
         let state = self.records.state.lock();
 
-        // Pages run from the last record to the first, so that deletions do not shift later pages.
-        let end = cursor.and_then(|cursor| cursor.parse().ok());
-        let end = end.unwrap_or(state.records.len());
-        let start = end.saturating_sub(PAGE_SIZE);
+        let first =
+            cursor.map(|cursor| parse_cursor(&cursor).ok_or_else(BackendError::stale_cursor));
+        let start = first.transpose()?.map_or(Bound::Unbounded, Bound::Included);
+        // Locks and heartbeats sort before the other records.
+        let range = (start, Bound::Excluded(RecordName::Sweep));
+        let mut names = state.records.range(range).map(|(name, _)| name);
 
-        let names = state.records.keys().take(end).skip(start);
-        let records = names
-            .filter(|name| **name != RecordName::Sweep)
-            .filter_map(|name| Some((name.clone(), state.get(name, now)?)));
+        let page = names.by_ref().take(PAGE_SIZE);
+        let records = page.filter_map(|name| Some((name.clone(), state.get(name, now)?)));
         Ok(RecordPage {
             records: records.collect(),
-            next_cursor: (start > 0).then(|| start.to_string()),
+            next_cursor: names.next().and_then(format_cursor),
         })
     }
 
@@ -258,6 +259,24 @@ impl Store for ScopedMemoryStore {
             }
         }
         Ok(())
+    }
+}
+
+/// Returns the cursor of the page that starts with this lock or heartbeat.
+fn format_cursor(first: &RecordName) -> Option<String> {
+    match first {
+        RecordName::Lock(key) => Some(format!("lock {key}")),
+        RecordName::Heartbeat(id) => Some(format!("heartbeat {id}")),
+        RecordName::Sweep | RecordName::Floor => None,
+    }
+}
+
+/// Reverses [`format_cursor`].
+fn parse_cursor(cursor: &str) -> Option<RecordName> {
+    match cursor.split_once(' ')? {
+        ("lock", key) => Key::try_new(key).ok().map(RecordName::Lock),
+        ("heartbeat", id) => id.parse().ok().map(RecordName::Heartbeat),
+        _ => None,
     }
 }
 

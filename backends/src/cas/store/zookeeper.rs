@@ -388,23 +388,26 @@ impl Store for ZookeeperStore {
                 next_cursor = children.last().map(|last| format!("{shard}/{last}"));
             }
 
-            for batch in children.chunks(BATCH_SIZE) {
+            let batches = children.chunks(BATCH_SIZE).map(|batch| {
                 let reads = batch
                     .iter()
                     .map(|child| ZookeeperOp::GetData(format!("{shard_path}/{child}")));
-                let replies = self.call(&session, reads.collect()).await?;
-                records.extend(batch.iter().zip(replies).filter_map(|(child, reply)| {
-                    let stored = session
-                        .record_from_reply(scope_node, &shard_path, Some(reply))
-                        .ok()??;
-                    let name = RecordName::from_short_name(
-                        &self.connections.dialer().config.scope,
-                        child,
-                        &stored.value,
-                    )?;
-                    Some((name, stored))
-                }));
-            }
+                self.call(&session, reads.collect())
+            });
+            let batches = futures::future::try_join_all(Vec::from_iter(batches)).await?;
+
+            let replies = batches.into_iter().flatten();
+            records.extend(children.iter().zip(replies).filter_map(|(child, reply)| {
+                let stored = session
+                    .record_from_reply(scope_node, &shard_path, Some(reply))
+                    .ok()??;
+                let name = RecordName::from_short_name(
+                    &self.connections.dialer().config.scope,
+                    child,
+                    &stored.value,
+                )?;
+                Some((name, stored))
+            }));
         }
 
         Ok(RecordPage {

@@ -3,6 +3,7 @@
 -- KEYS:    the lock's head and its entries, and last the scope's floors, if the server has them.
 -- ARGV[1]: keep_tokens, how long a head is kept after its last use if no floor covers its token.
 --          See also pause.lua. Each script begins by naming its other arguments.
+-- The scripts for lists have neither KEYS nor keep_tokens.
 --
 -- Stored formats:
 --
@@ -55,7 +56,7 @@ local CLOCK_TOLERANCE = 60000
 
 -- The scope's floors. This is false in a Cluster and on a Redlock node. The name of a head ends
 -- with a brace, so it cannot be mistaken for them.
-local FLOORS = string.sub(KEYS[#KEYS], -2) == ':f' and KEYS[#KEYS]
+local FLOORS = string.sub(KEYS[#KEYS] or '', -2) == ':f' and KEYS[#KEYS]
 
 -- How long a head whose token a floor covers outlasts its holds and entries. This is longer than
 -- any lock delay.

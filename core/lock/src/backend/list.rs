@@ -4,7 +4,7 @@ use super::{BackendError, ErrorCategory, KeyInspection};
 use crate::Key;
 
 /// One page of the keys that may be held. It may be empty although another page follows.
-#[derive(Clone, PartialEq, Eq, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub struct KeyPage {
     /// The keys, in no particular order.
     pub keys: Vec<ListedKey>,
@@ -14,22 +14,13 @@ pub struct KeyPage {
 }
 
 /// A key that may be held.
-#[derive(Clone, PartialEq, Eq, Debug)]
+#[derive(Clone, Debug)]
 pub struct ListedKey {
     /// The key.
     pub key: Key,
-    /// Its state, or `None` if that takes a call of [`Backend::inspect`](super::Backend::inspect).
-    pub inspection: Option<KeyInspection>,
-}
-
-impl ListedKey {
-    /// Lists a key whose state is not known.
-    pub const fn name_only(key: Key) -> Self {
-        Self {
-            key,
-            inspection: None,
-        }
-    }
+    /// Its state, or why its stored value cannot be read. One such value must not hide all other
+    /// keys.
+    pub inspection: Result<KeyInspection, BackendError>,
 }
 
 impl BackendError {
@@ -38,7 +29,7 @@ impl BackendError {
 
     /// Creates the error for a list that would miss keys if it continued at its cursor.
     pub fn stale_cursor() -> Self {
-        let message = "the server has restarted, failed over or moved keys since the first page";
+        let message = "the server can no longer continue this list without missing keys";
         Self::not_applied(ErrorCategory::Unavailable, message).with_reason(Self::STALE_CURSOR)
     }
 }

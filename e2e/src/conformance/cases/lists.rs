@@ -122,6 +122,13 @@ pub async fn pages_miss_no_key_while_others_come_and_go(cx: &CaseContext) {
         let (_, hold, token) = cx.hold_new_key(&a).await;
         cx.hold_new_key(&a).await;
         a.expect_released(&hold, token).await;
+
+        // These shift the position of every other key, in one direction and the other.
+        for start in ["!", "~"] {
+            let outer = key(&format!("{start}{}", cx.new_key()));
+            a.acquire_until_granted(&cx.attempt(&outer, &a.profile()))
+                .await;
+        }
     }
     assert_eq!(missing, BTreeSet::new());
 }

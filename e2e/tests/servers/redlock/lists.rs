@@ -1,8 +1,11 @@
-//! Tests of listing keys while nodes are down.
+//! Tests of listing keys, also while nodes are down or disagree.
 
-use pawl_e2e::{harness::LONG_TTL, server::redis::RedisServer};
+use pawl_e2e::{
+    harness::{LONG_TTL, wait_for},
+    server::redis::RedisServer,
+};
 
-use super::fixture::{attempt, open_backend_at, start_old_nodes};
+use super::fixture::{HEAD_KEY, attempt, has_hold, open_backend_at, start_old_nodes};
 
 #[tokio::test]
 async fn a_list_needs_a_majority_of_the_nodes() {
@@ -17,4 +20,36 @@ async fn a_list_needs_a_majority_of_the_nodes() {
     nodes[1].kill();
     let error = sidecar.list_page("", None).await.unwrap_err();
     assert!(error.to_string().contains("no Redlock quorum"), "{error}");
+}
+
+#[tokio::test]
+async fn a_page_takes_two_calls_of_each_node() {
+    let nodes = start_old_nodes();
+    let urls = nodes.iter().map(RedisServer::url).collect();
+    let sidecar = open_backend_at(urls, LONG_TTL).await;
+    sidecar.hold_keys(1_000).await;
+    let before = nodes[0].call_count("evalsha");
+
+    assert_eq!(sidecar.list_held("").await.len(), 1_000);
+
+    // The last acquires may still have been on their way to this node.
+    let calls = nodes[0].call_count("evalsha") - before;
+    assert!(calls <= 50, "{calls}");
+}
+
+#[tokio::test]
+async fn the_majority_decides_the_state_of_each_key() {
+    let nodes = start_old_nodes();
+    let urls = nodes.iter().map(RedisServer::url).collect();
+    let sidecar = open_backend_at(urls, LONG_TTL).await;
+    sidecar.expect_granted(&attempt(LONG_TTL)).await;
+    wait_for("all nodes to have the hold")
+        .until(async || nodes.iter().all(has_hold))
+        .await;
+
+    let () = nodes[0].run(&["SET", HEAD_KEY, "pawl9 something"]);
+    assert!(sidecar.list_held("").await.contains_key("key/a"));
+
+    let () = nodes[1].run(&["DEL", HEAD_KEY]);
+    assert_eq!(sidecar.list_held("").await.len(), 0);
 }

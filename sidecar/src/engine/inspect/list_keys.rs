@@ -1,12 +1,8 @@
 //! Lists the held keys of a policy, as its backend has them.
 
-use std::{rc::Rc, sync::Arc, time::Duration};
+use std::time::Duration;
 
-use futures::{StreamExt as _, TryStreamExt as _, stream};
-use pawl_lock::{
-    BackendError, Key, KeyPrefix,
-    backend::{KeyPage, ListedKey, status_reasons},
-};
+use pawl_lock::{BackendError, Key, KeyPrefix, backend::ListedKey};
 
 use super::key::remote_key_info;
 use crate::engine::{
@@ -19,8 +15,6 @@ const ENOUGH_KEYS: usize = 250;
 const MAX_BACKEND_PAGES: usize = 32;
 /// A page takes no further page of the backend after this time.
 const ENOUGH_TIME: Duration = Duration::from_secs(1);
-/// How many keys of a page are inspected at a time.
-const MAX_CONCURRENT_INSPECTIONS: usize = 8;
 
 /// One page of the held keys of a policy. It may be empty although another page follows.
 #[derive(Debug, Default)]
@@ -65,12 +59,18 @@ impl Engine {
             keys: Vec::new(),
             next_cursor: cursor,
         };
-        for round in 0..MAX_BACKEND_PAGES {
-            match self.extend_page(&backend, prefix, &mut page).await {
-                // The request has been admitted, so it gets what it has.
-                Err(EngineError::Overloaded { .. }) if round > 0 => break,
-                result => result?,
-            }
+        let mut query = self.query(&backend.client, CallClass::New);
+        for _ in 0..MAX_BACKEND_PAGES {
+            let listed = query.list_keys(prefix, page.next_cursor.take()).await?;
+            query = query.continued();
+
+            let held = listed
+                .keys
+                .into_iter()
+                .filter(|listed| backend.settings().allows_key_or_base(&listed.key))
+                .filter_map(|listed| self.describe_if_held(&backend, listed));
+            page.keys.extend(held);
+            page.next_cursor = listed.next_cursor;
 
             let is_enough = page.keys.len() >= ENOUGH_KEYS || self.clock().now() >= ends_at;
             if page.next_cursor.is_none() || is_enough {
@@ -83,61 +83,16 @@ impl Engine {
         Ok(page)
     }
 
-    /// Adds the held keys of the backend's next page to `page`, and advances its cursor.
-    async fn extend_page(
-        &self,
-        backend: &Rc<PolicyBackend>,
-        prefix: &KeyPrefix,
-        page: &mut HeldKeys,
-    ) -> Result<(), EngineError> {
-        let query = self.query(&backend.client, CallClass::New);
-        let KeyPage {
-            mut keys,
-            next_cursor,
-        } = query.list_keys(prefix, page.next_cursor.clone()).await?;
-
-        keys.retain(|listed| backend.settings().allows_key_or_base(&listed.key));
-        let held: Vec<Option<HeldKey>> = stream::iter(keys)
-            .map(|listed| self.describe_if_held(backend, listed))
-            .buffer_unordered(MAX_CONCURRENT_INSPECTIONS)
-            .try_collect()
-            .await?;
-
-        page.keys.extend(held.into_iter().flatten());
-        page.next_cursor = next_cursor;
-        Ok(())
-    }
-
     /// Returns the state of a listed key, or `None` if it has no holder.
-    async fn describe_if_held(
+    fn describe_if_held(
         &self,
-        backend: &Rc<PolicyBackend>,
+        backend: &PolicyBackend,
         ListedKey { key, inspection }: ListedKey,
-    ) -> Result<Option<HeldKey>, EngineError> {
-        let inspection = match inspection {
-            Some(inspection) => Ok(inspection),
-            None => {
-                self.query(&backend.client, CallClass::Admitted)
-                    .inspect(&key)
-                    .await
-            }
-        };
-
-        let state = match inspection {
-            Ok(inspection) => {
-                let view = self.state().slot_view(self.clock().now(), backend, &key);
-                Ok(remote_key_info(backend, view.as_ref(), inspection))
-            }
-            // One damaged value must not hide all other keys.
-            Err(EngineError::Backend { error, .. })
-                if error.reason() == Some(status_reasons::VERSION_UNSUPPORTED) =>
-            {
-                Err(Arc::unwrap_or_clone(error))
-            }
-            Err(error) => return Err(error),
-        };
+    ) -> Option<HeldKey> {
+        let view = self.state().slot_view(self.clock().now(), backend, &key);
+        let state = inspection.map(|it| remote_key_info(backend, view.as_ref(), it));
 
         let is_free = state.as_ref().is_ok_and(|info| info.holders.is_empty());
-        Ok((!is_free).then_some(HeldKey { key, state }))
+        (!is_free).then_some(HeldKey { key, state })
     }
 }

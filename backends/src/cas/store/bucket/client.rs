@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use object_store::{
     Error, ObjectStore, RetryConfig, aws::AmazonS3Builder, azure::MicrosoftAzureBuilder,
-    gcp::GoogleCloudStorageBuilder,
+    gcp::GoogleCloudStorageBuilder, list::PaginatedListStore,
 };
 use parking_lot::Mutex;
 use pawl_kit::secrets::Fingerprint;
@@ -22,7 +22,12 @@ use super::{
 };
 use crate::{Login, cas::server_clock::ServerClock};
 
-type SharedObjectStore = Arc<dyn ObjectStore>;
+type SharedObjectStore = Arc<dyn BucketApi>;
+
+/// The requests that the clients of all providers support.
+pub(super) trait BucketApi: ObjectStore + PaginatedListStore {}
+
+impl<T: ObjectStore + PaginatedListStore> BucketApi for T {}
 
 /// Builds and caches the `object_store` client for one bucket.
 pub(super) struct BucketClient {

@@ -26,6 +26,9 @@ use crate::{
 /// The maximum size of a response body. The largest responses are the pages of a listing.
 const MAX_RESPONSE_BYTES: usize = 32 << 20;
 
+/// The number of Leases in a page that background work lists.
+pub(super) const PAGE_SIZE: usize = 200;
+
 impl Dialer for ApiAccess {
     /// The client reloads tokens and certificates when their files change.
     type Connection = Client;
@@ -153,9 +156,10 @@ impl KubernetesStore {
         &self,
         query: &str,
         continue_token: Option<String>,
+        limit: usize,
     ) -> Result<(RecordPage, String), BackendError> {
         let continue_token = continue_token.unwrap_or_default();
-        let path = format!("?{query}&limit=200&continue={continue_token}");
+        let path = format!("?{query}&limit={limit}&continue={continue_token}");
         let list: Option<List<Lease>> = self.send(ApiOperation::List, &path, None).await?;
         let List { items, metadata } = list.unwrap_or_default();
 

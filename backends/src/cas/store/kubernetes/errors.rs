@@ -156,10 +156,10 @@ pub(super) fn from_response(
     };
 
     let error = BackendError::new(category, outcome, message);
-    if status == StatusCode::NOT_FOUND {
-        error.with_reason(status_reasons::SCHEMA_MISSING)
-    } else {
-        error
+    match (status, operation) {
+        (StatusCode::NOT_FOUND, _) => error.with_reason(status_reasons::SCHEMA_MISSING),
+        (StatusCode::GONE, ApiOperation::List) => error.with_reason(BackendError::STALE_CURSOR),
+        _ => error,
     }
 }
 

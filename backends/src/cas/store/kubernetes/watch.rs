@@ -129,7 +129,9 @@ impl KubernetesStore {
     ) -> Result<String, BackendError> {
         let mut continue_token = None;
         loop {
-            let (page, version) = self.list_page(query, continue_token).await?;
+            let (page, version) = self
+                .list_page(query, continue_token, super::client::PAGE_SIZE)
+                .await?;
             for (name, stored) in page.records {
                 watcher.on_change(&name, Some(stored), self.wall_clock_ms());
             }
