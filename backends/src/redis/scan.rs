@@ -164,7 +164,8 @@ fn explain_refusal(error: BackendError) -> BackendError {
             .with_reason(status_reasons::VERSION_UNSUPPORTED)
     } else if detail.contains("non local key") {
         let message = "a key's Redis Cluster slot is migrating to another node: wait for the \
-                       resharding to finish or, if it was interrupted, run `redis-cli --cluster fix`";
+                       resharding to finish or, if it was interrupted, run \
+                       `redis-cli --cluster fix`";
         BackendError::not_applied(ErrorCategory::Unavailable, message)
     } else {
         error

@@ -7,6 +7,7 @@
 use std::{
     collections::{BTreeMap, BTreeSet},
     sync::Arc,
+    time::Duration,
 };
 
 use pawl_lock::{
@@ -20,6 +21,9 @@ use super::{nodes::NodeSet, queries::InspectionVotes};
 /// About how many keys the scans of one page look at together. Each node reads their states in one
 /// script.
 const KEYS_PER_PAGE: usize = 500;
+
+/// How much longer than the node timeout, which suits one key, a majority may take to read a page.
+const BATCH_ALLOWANCE: Duration = Duration::from_secs(1);
 
 /// How far the scans have come.
 #[derive(Default, Serialize, Deserialize)]
@@ -113,7 +117,8 @@ async fn inspect_keys(
         return Ok(Vec::new());
     }
 
-    let mut responses = nodes.broadcast(nodes.config.timeout_without_ttl(), |nodes, index| {
+    let timeout = nodes.config.timeout_without_ttl();
+    let mut responses = nodes.broadcast(timeout + BATCH_ALLOWANCE, |nodes, index| {
         let keys = Arc::clone(&keys);
         async move {
             let call = async {
@@ -132,6 +137,9 @@ async fn inspect_keys(
         match response {
             Ok((inspections, ineligibility)) => {
                 responded += 1;
+                if responded == nodes.quorum.majority() {
+                    responses.reset_timeout(timeout);
+                }
                 for (key_votes, inspection) in votes.iter_mut().zip(inspections) {
                     key_votes.add(inspection.map(|it| (it, ineligibility.clone())));
                 }

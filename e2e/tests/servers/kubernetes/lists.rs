@@ -13,20 +13,6 @@ use pawl_lock::BackendError;
 
 use super::fixture::{MIN_TTL, TestNamespace, attempt, shared_server};
 
-/// The first page also opens a connection for each heartbeat that it reads, as locks would.
-#[tokio::test]
-async fn a_page_with_many_holders_fits_into_a_call() {
-    let namespace = TestNamespace::new(shared_server()).await;
-    let holder = namespace.spawn_backend();
-    holder.hold_keys_with_own_heartbeats(56).await;
-
-    let proxy = TcpProxy::start_with_delay(shared_server().port(), DISTANT_ROUND_TRIP).await;
-    let observer = namespace.spawn_backend_at(&format!("https://127.0.0.1:{}", proxy.port()));
-    observer.backend.check().await.unwrap();
-
-    assert_eq!(observer.count_keys_in_time().await, 56);
-}
-
 #[tokio::test]
 async fn a_cursor_from_before_a_compaction_is_refused() {
     let flags = ["--etcd-compaction-interval=2s", "--watch-cache=false"];
@@ -49,4 +35,22 @@ async fn a_cursor_from_before_a_compaction_is_refused() {
 
     assert_eq!(error.reason(), Some(BackendError::STALE_CURSOR), "{error}");
     assert!(sidecar.list_held("").await.contains_key("held/200"));
+}
+
+mod alone {
+    use super::*;
+
+    /// A TLS handshake for each heartbeat leaves little time to spare.
+    #[tokio::test]
+    async fn a_page_with_many_holders_fits_into_a_call() {
+        let namespace = TestNamespace::new(shared_server()).await;
+        let holder = namespace.spawn_backend();
+        holder.hold_keys_with_own_heartbeats(56).await;
+
+        let proxy = TcpProxy::start_with_delay(shared_server().port(), DISTANT_ROUND_TRIP).await;
+        let observer = namespace.spawn_backend_at(&format!("https://127.0.0.1:{}", proxy.port()));
+        observer.backend.check().await.unwrap();
+
+        assert_eq!(observer.count_keys_in_time().await, 56);
+    }
 }
