@@ -1,0 +1,60 @@
+//! Retries requests while the sidecar or its backend is unavailable.
+
+use std::{thread, time::Duration};
+
+use pawl_lock::Instant;
+
+use super::SidecarClient;
+use crate::{clock, error::CliError};
+
+impl SidecarClient<'_> {
+    pub(crate) fn backoff(&self) -> RetryBackoff {
+        RetryBackoff {
+            max_outage: self.options.connect,
+            failing_since: None,
+        }
+    }
+
+    /// Sends a request, and retries it while the sidecar or its backend is unavailable.
+    pub(crate) fn with_retries<T>(
+        &self,
+        send_request: impl Fn() -> Result<T, CliError>,
+    ) -> Result<T, CliError> {
+        let mut backoff = self.backoff();
+        loop {
+            match send_request() {
+                Ok(response) => return Ok(response),
+                Err(error) => thread::sleep(backoff.next_delay(error)?),
+            }
+        }
+    }
+}
+
+/// Decides whether and when to retry while the sidecar or its backend is unavailable.
+#[derive(Debug)]
+pub(crate) struct RetryBackoff {
+    /// How long an outage may last before its error is final.
+    pub(crate) max_outage: Duration,
+    failing_since: Option<Instant>,
+}
+
+impl RetryBackoff {
+    /// Returns the delay before the next retry. Returns the error instead if it is not retryable,
+    /// or if the outage has lasted too long.
+    pub(crate) fn next_delay(&mut self, error: CliError) -> Result<Duration, CliError> {
+        let now = clock::now();
+        let outage = now.saturating_since(*self.failing_since.get_or_insert(now));
+        if !error.is_outage() || outage >= self.max_outage {
+            return Err(error);
+        }
+
+        // The delay grows with the length of the outage.
+        let delay = (outage / 4).clamp(Duration::from_millis(20), Duration::from_secs(1));
+        Ok(delay.min(self.max_outage.saturating_sub(outage)))
+    }
+
+    /// Records that the sidecar is working, which ends the current outage.
+    pub(crate) const fn reset(&mut self) {
+        self.failing_since = None;
+    }
+}
