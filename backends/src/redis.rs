@@ -81,6 +81,7 @@ use visits::AddressVisits;
 
 mod breaks;
 pub(super) mod calls;
+mod check;
 mod cluster;
 mod config;
 pub mod connection;
@@ -326,41 +327,6 @@ impl RedisBackend {
 
         Err(unconfirmed_error())
     }
-
-    /// Reads the server's settings again, and returns findings for the unsafe ones.
-    async fn check_server(&self) -> Result<Vec<Finding>, BackendError> {
-        let connection = self.manager.connection().await?;
-        connection.refresh_server_info().await?;
-        let server = connection.server_info();
-
-        if let Some(grant_manager) = &self.grant_manager {
-            let grant_connection = grant_manager.connection().await?;
-            grant_connection.set_server_info(Arc::clone(&server));
-            // This only saves its next acquire a check.
-            drop(self.recovery.check(&grant_connection, Duration::ZERO).await);
-        }
-
-        let mut findings = health::server_findings(&server, &self.config);
-        findings.extend(self.recovery.finding(&connection).await?);
-        Ok(findings)
-    }
-
-    /// Checks that the server accepts every command that locks need. Returns findings if hints are
-    /// forbidden or the server's clock is implausible.
-    async fn check_permissions(&self) -> Result<Vec<Finding>, BackendError> {
-        let connection = self.manager.connection().await?;
-        let report = self.scripts.probe(&connection).await?;
-        if self.confirmation.replicas > 0 {
-            // Scripts cannot call `WAIT`. For no replicas, it returns at once.
-            connection.call(redis::cmd("WAIT").arg(0).arg(0)).await?;
-        }
-
-        let mut findings = Vec::from_iter(health::clock_finding(report.clock_millis));
-        if !(report.can_publish && connection.receives_hints()) {
-            findings.push(health::hints_forbidden_finding());
-        }
-        Ok(findings)
-    }
 }
 
 /// Builds an abandon request. Even with the minimum ttl, its tombstone outlives every call in
@@ -540,22 +506,7 @@ impl Backend for RedisBackend {
     }
 
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {
-        let checked = async {
-            let mut findings = self.check_server().await?;
-            findings.extend(self.check_permissions().await?);
-            Ok::<_, BackendError>(findings)
-        };
-        let checked = checked.await;
-
-        // The check may have failed because its server is a former primary.
-        let address_finding = self.check_address().await;
-
-        let mut findings = checked?;
-        findings.extend(address_finding);
-        if let ServerAddress::SentinelPrimary(sentinels) = &self.manager.endpoint().address {
-            findings.extend(sentinels.finding());
-        }
-        Ok(findings)
+        self.check_health().await
     }
 
     fn set_host(&self, host: &Owner) {
