@@ -15,19 +15,14 @@
 //!   [heartbeat](pawl_lock::record::heartbeat). If its slot stops renewing it, this module releases
 //!   it, because the heartbeat would otherwise extend it for as long as the process lives.
 
-use std::{
-    collections::HashMap,
-    pin::Pin,
-    sync::{Arc, OnceLock},
-    time::Duration,
-};
+use std::{collections::HashMap, pin::Pin, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use futures::future::try_join_all;
 use parking_lot::Mutex;
 use pawl_kit::clock::Clock;
 use pawl_lock::{
-    Backend, BackendError, HoldId, Instant, Key, KeyPrefix, Occurrence, Owner, Ttl,
+    Backend, BackendError, HoldId, Instant, Key, KeyPrefix, Occurrence, Ttl,
     backend::{
         AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendProfile,
         CallOutcome, ErrorCategory, EventHandler, Finding, KeyInspection, KeyPage, ReleaseRequest,
@@ -44,7 +39,7 @@ use pawl_lock::{
 };
 use tokio::time::{sleep, timeout};
 
-use super::sink::EventSubscription;
+use super::{Participant, sink::EventSubscription};
 use floor::UnverifiedResponse;
 use local::{DecisionContext, LocalState, OverdueClaim, RecordSnapshot, UpdateDecision};
 use server_clock::ServerClock;
@@ -81,7 +76,7 @@ const CLEANUP_INTERVAL: Duration = Duration::from_millis(500);
 pub struct CasBackend<S> {
     store: S,
     local: LocalState,
-    host: OnceLock<Owner>,
+    participant: Participant,
     /// One mutex per ttl, which serializes its beats. Renewals that wait for the mutex share the
     /// beat that is in flight.
     beat_mutexes: Mutex<HashMap<Duration, Arc<tokio::sync::Mutex<()>>>>,
@@ -92,12 +87,12 @@ pub struct CasBackend<S> {
 
 impl<S: Store> CasBackend<S> {
     /// Creates a backend without contacting the store.
-    pub(super) fn new(store: S, clock: Clock) -> Self {
+    pub(super) fn new(store: S, clock: Clock, participant: Participant) -> Self {
         let has_watches = !S::IS_LOCAL;
         Self {
             store,
             local: LocalState::new(clock, has_watches),
-            host: OnceLock::new(),
+            participant,
             beat_mutexes: Mutex::default(),
             next_sweep: tokio::sync::Mutex::default(),
         }
@@ -408,7 +403,7 @@ impl<S: Store> Backend for CasBackend<S> {
         let request = &*self.local.yield_to_next_holder(request).await;
 
         let updating = self.update_record(&request.key, |update| {
-            UnverifiedResponse::acquire(update, request, self.host.get())
+            UnverifiedResponse::acquire(update, request, self.participant.host.as_ref())
         });
         let (response, revision) = updating.await?;
         self.finish_acquire(request, response, revision).await
@@ -440,7 +435,9 @@ impl<S: Store> Backend for CasBackend<S> {
             request
                 .next
                 .as_ref()
-                .map(|next| UnverifiedResponse::acquire(update, next, self.host.get()))
+                .map(|next| {
+                    UnverifiedResponse::acquire(update, next, self.participant.host.as_ref())
+                })
                 .transpose()
         });
 
@@ -522,10 +519,6 @@ impl<S: Store> Backend for CasBackend<S> {
 
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {
         self.store.check().await
-    }
-
-    fn set_host(&self, host: &Owner) {
-        self.host.get_or_init(|| host.clone());
     }
 
     fn set_ttls(&self, ttl: Ttl, max_ttl: Ttl) {

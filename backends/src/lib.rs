@@ -19,6 +19,7 @@ pub use cas::{
     },
 };
 pub use connection::manager::{Login, ValueSource};
+pub use participant::Participant;
 pub use scope::Scope;
 
 mod batcher;
@@ -26,6 +27,7 @@ mod cas;
 mod connection;
 mod hint;
 mod independent_servers;
+mod participant;
 pub mod postgres;
 pub mod redis;
 pub mod redlock;

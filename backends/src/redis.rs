@@ -49,7 +49,7 @@ use std::{pin::Pin, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use pawl_lock::{
-    Backend, BackendError, HoldId, Key, KeyPrefix, Occurrence, Owner, Ttl,
+    Backend, BackendError, HoldId, Key, KeyPrefix, Occurrence, Ttl,
     backend::{
         AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendEvent,
         BackendProfile, CallOutcome, ErrorCategory, EventHandler, Finding, KeyInspection, KeyPage,
@@ -185,6 +185,7 @@ impl RedisBackend {
         let grant_manager =
             must_confirm.then(|| RedisConnectionManager::new(endpoint.clone(), None));
         let scripts = ScriptClient::new(&scope, sidecar_id, config.keep_tokens, role)
+            .with_host(config.participant.host.as_ref())
             .with_events(Arc::clone(&sink));
         let scripts = Arc::new(scripts.with_recovery_pause(config.recovery_pause));
         let recovery = Arc::new(RecoveryPause::new(&config, Arc::clone(&scripts), member));
@@ -507,10 +508,6 @@ impl Backend for RedisBackend {
 
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {
         self.check_health().await
-    }
-
-    fn set_host(&self, host: &Owner) {
-        self.scripts.set_host(host);
     }
 
     fn set_ttls(&self, ttl: Ttl, _: Ttl) {

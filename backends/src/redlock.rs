@@ -36,7 +36,7 @@ use async_trait::async_trait;
 use futures::future::{join, join_all};
 use pawl_kit::clock::Clock;
 use pawl_lock::{
-    Backend, BackendError, Key, KeyPrefix, Occurrence, Owner, Ttl,
+    Backend, BackendError, Key, KeyPrefix, Occurrence, Ttl,
     backend::{
         AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendEvent,
         BackendProfile, EventHandler, Finding, KeyInspection, KeyPage, ReleaseRequest,
@@ -128,6 +128,7 @@ impl RedlockBackend {
             config.keep_tokens,
             ServerRole::RedlockNode,
         )
+        .with_host(config.participant.host.as_ref())
         .with_events(Arc::clone(&sink));
         Ok(Self {
             nodes: Arc::new(NodeSet::new(config, quorum, scripts, clock, nodes)),
@@ -229,10 +230,6 @@ impl Backend for RedlockBackend {
 
     fn disconnect(&self) -> bool {
         self.nodes.disconnect()
-    }
-
-    fn set_host(&self, host: &Owner) {
-        self.nodes.scripts.set_host(host);
     }
 
     fn set_ttls(&self, _: Ttl, max_ttl: Ttl) {

@@ -38,7 +38,7 @@ use std::{
 };
 
 use futures::future::BoxFuture;
-use pawl_backends::Scope;
+use pawl_backends::{Participant, Scope};
 use pawl_lock::Backend;
 
 pub use context::CaseContext;
@@ -51,7 +51,11 @@ pub mod history;
 pub trait TestServer: Send + Sync + 'static {
     /// Creates the backend of a new sidecar. Like that of a freshly started process, it shares no
     /// state with other backends. May be called from different runtimes.
-    fn connect<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Arc<dyn Backend>>;
+    fn connect<'a>(
+        &'a self,
+        scope: &'a Scope,
+        participant: Participant,
+    ) -> BoxFuture<'a, Arc<dyn Backend>>;
 
     /// Returns what the cases need to know about the server, beyond the backend's profile.
     fn capabilities(&self) -> ServerCapabilities;

@@ -145,7 +145,7 @@ impl<S: Store> CasBackend<S> {
 
             // With the floor that was just read, this assigns a larger token.
             let updating = self.update_record(&request.key, |update| {
-                UnverifiedResponse::acquire(update, request, self.host.get())
+                UnverifiedResponse::acquire(update, request, self.participant.host.as_ref())
             });
             (unverified, revision) = updating.await?;
         }

@@ -6,7 +6,7 @@ use pawl_kit::clock::Clock;
 use pawl_lock::Ttl;
 
 use super::Endpoint;
-use crate::{Scope, connection::backoff::FingerprintSource};
+use crate::{Participant, Scope, connection::backoff::FingerprintSource};
 
 /// The configuration of a [`PostgresBackend`](super::PostgresBackend).
 #[derive(Clone)]
@@ -22,6 +22,8 @@ pub struct PostgresConfig {
     pub trusted_roles: Vec<String>,
     /// Separates this policy's keys from those of other policies.
     pub scope: Scope,
+    /// The sidecar that the backend is opened for.
+    pub participant: Participant,
     /// The sidecar's name, which appears in `pg_stat_activity` as `pawl/<identity>`.
     pub identity: String,
     /// The policy's default ttl. An unresponsive connection is replaced after a fraction of the

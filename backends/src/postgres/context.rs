@@ -3,14 +3,14 @@
 use std::{
     collections::HashMap,
     sync::{
-        Arc, OnceLock,
+        Arc,
         atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering},
     },
     time::Duration,
 };
 
 use parking_lot::Mutex;
-use pawl_lock::{BackendError, HoldId, Instant, Owner, Ttl, name::percent};
+use pawl_lock::{BackendError, HoldId, Instant, Ttl, name::percent};
 use tokio::sync::watch;
 
 use super::{
@@ -34,7 +34,7 @@ pub(super) struct BackendContext {
     pub(super) events: Arc<EventSink>,
     pub(super) response_timeout: Arc<ResponseTimeout>,
     /// The value of the setting `pawl.host`.
-    encoded_host: OnceLock<String>,
+    encoded_host: String,
     /// The policy's maximum ttl, in milliseconds.
     max_ttl_ms: AtomicU32,
     pub(super) history: ClusterHistory,
@@ -63,10 +63,12 @@ pub(super) struct BackendContext {
 impl BackendContext {
     pub(super) fn new(config: PostgresConfig) -> Self {
         let servers = config.endpoint.servers();
+        let host = config.participant.host.as_ref();
         let context = Self {
             events: Arc::default(),
             response_timeout: Arc::new(ResponseTimeout::with_max(MAX_RESPONSE_TIMEOUT)),
-            encoded_host: OnceLock::new(),
+            encoded_host: host
+                .map_or_default(|host| percent::encode_word(host.as_str()).into_owned()),
             max_ttl_ms: AtomicU32::new(0),
             history: ClusterHistory::default(),
             independent_servers: IndependentServerDetector::new(config.endpoint.to_string()),
@@ -84,15 +86,9 @@ impl BackendContext {
         context
     }
 
-    /// Implements [`pawl_lock::Backend::set_host`].
-    pub(super) fn set_host(&self, host: &Owner) {
-        self.encoded_host
-            .get_or_init(|| percent::encode_word(host.as_str()).into_owned());
-    }
-
     /// Returns the value of the setting `pawl.host`, which has no character that SQL must escape.
     pub(super) fn encoded_host(&self) -> &str {
-        self.encoded_host.get().map_or("", String::as_str)
+        &self.encoded_host
     }
 
     /// Applies the policy's default and maximum ttl. Returns whether the maximum has increased.

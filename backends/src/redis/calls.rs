@@ -1,10 +1,6 @@
 //! Translates each backend call into one script invocation.
 
-use std::{
-    fmt::Display,
-    sync::{Arc, OnceLock},
-    time::Duration,
-};
+use std::{fmt::Display, sync::Arc, time::Duration};
 
 use pawl_lock::{
     BackendError, BackendToken, HoldId, Instant, Key, Occurrence, Owner, Ttl,
@@ -58,7 +54,7 @@ pub(crate) struct ScriptClient {
     /// The suffix of this sidecar's channel: its id in hexadecimal.
     channel: String,
     /// What precedes the claim of a new entry: the addition that names this sidecar's host.
-    claim_additions: OnceLock<String>,
+    claim_additions: String,
     /// How long a head that no floor covers is kept after its last use, in milliseconds.
     keep_tokens_millis: u64,
     role: ServerRole,
@@ -116,7 +112,7 @@ impl ScriptClient {
                 ServerRole::RedlockNode => format!("pawl:redlock:{{{scope}|"),
             },
             channel: format!("{sidecar_id:016x}"),
-            claim_additions: OnceLock::new(),
+            claim_additions: String::new(),
             keep_tokens_millis: millis(keep_tokens),
             role,
             has_recovery_pause: false,
@@ -137,14 +133,13 @@ impl ScriptClient {
         }
     }
 
-    /// Implements [`pawl_lock::Backend::set_host`].
-    pub(crate) fn set_host(&self, host: &Owner) {
-        self.claim_additions
-            .get_or_init(|| format!(";host={} ", percent::encode_word(host.as_str())));
-    }
-
-    fn claim_additions(&self) -> &str {
-        self.claim_additions.get().map_or("", String::as_str)
+    /// Sets the pod or host that new entries name.
+    pub(crate) fn with_host(self, host: Option<&Owner>) -> Self {
+        let addition = |host: &Owner| format!(";host={} ", percent::encode_word(host.as_str()));
+        Self {
+            claim_additions: host.map_or_default(addition),
+            ..self
+        }
     }
 
     /// Returns the `GRANT` argument for a hold with this token (see `scripts/prelude.lua`). A
@@ -262,7 +257,7 @@ impl ScriptClient {
     ) {
         let claim = self.format_claim(request.mode, request.ttl, request.hold, &request.owner);
         let state = u8::from(request.may_idle);
-        script.arg(format_args!("{}{state} {claim}", self.claim_additions()));
+        script.arg(format_args!("{}{state} {claim}", self.claim_additions));
 
         let order = match request.order {
             QueueOrder::Fifo => "fifo",
@@ -488,7 +483,7 @@ impl ScriptClient {
         let expiry = hold.confirmed_at.saturating_add(hold.ttl.as_duration());
 
         let mut script = self.invocation(&REPAIR, &[hold.key.as_str()]);
-        script.arg(format_args!("{}{state} {claim}", self.claim_additions()));
+        script.arg(format_args!("{}{state} {claim}", self.claim_additions));
         script.arg(hold.token);
         script.arg(millis(now.saturating_since(hold.granted_at)));
         script.arg(millis(expiry.saturating_since(now)));

@@ -17,12 +17,7 @@
 //!
 //! Source: <https://redis.io/docs/latest/operate/oss_and_stack/reference/cluster-spec/>.
 
-use std::{
-    collections::HashMap,
-    pin::Pin,
-    sync::{Arc, OnceLock},
-    time::Duration,
-};
+use std::{collections::HashMap, pin::Pin, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use futures::{
@@ -32,7 +27,7 @@ use futures::{
 };
 use parking_lot::Mutex;
 use pawl_lock::{
-    Backend, BackendError, Key, KeyPrefix, Occurrence, Owner, Ttl,
+    Backend, BackendError, Key, KeyPrefix, Occurrence, Ttl,
     backend::{
         AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendProfile,
         CallOutcome, ErrorCategory, EventHandler, Finding, KeyInspection, KeyPage, ReleaseRequest,
@@ -84,7 +79,6 @@ pub struct RedisClusterBackend {
     seeds: Vec<String>,
     scope: Scope,
     sidecar_id: u64,
-    host: OnceLock<Owner>,
     /// Only used to compute names and hash slots. Each node has its own client for calls.
     scripts: ScriptClient,
     map: Mutex<HashSlotMap<Arc<RedisBackend>>>,
@@ -121,7 +115,6 @@ impl RedisClusterBackend {
             seeds: nodes,
             scope,
             sidecar_id,
-            host: OnceLock::new(),
             map: Mutex::default(),
             last_refresh: AsyncMutex::default(),
             map_changed: Notify::new(),
@@ -165,9 +158,6 @@ impl RedisClusterBackend {
                 memory: Arc::clone(&self.recovery_memory),
             },
         );
-        if let (Ok(node), Some(host)) = (&node, self.host.get()) {
-            node.set_host(host);
-        }
 
         node.map(Arc::new).map_err(|error| {
             BackendError::new(
@@ -443,10 +433,6 @@ impl Backend for RedisClusterBackend {
         }
 
         Ok(findings)
-    }
-
-    fn set_host(&self, host: &Owner) {
-        self.host.get_or_init(|| host.clone());
     }
 
     fn set_ttls(&self, ttl: Ttl, _: Ttl) {

@@ -7,6 +7,7 @@ use pawl_lock::Ttl;
 use super::connection::{
     CredentialsSource, RedisEndpoint, SentinelClient, ServerAddress, ServerKind, TlsSource,
 };
+use crate::Participant;
 
 /// The port of a server whose URL gives none.
 const DEFAULT_PORT: u16 = 6379;
@@ -43,6 +44,8 @@ pub struct RedisConfig {
     pub keep_tokens: Duration,
     /// The timeout for dialing, including TLS and authentication.
     pub connect_timeout: Duration,
+    /// The sidecar that the backend is opened for.
+    pub participant: Participant,
 }
 
 /// The Sentinels that monitor a primary. Connections to them use the primary's TLS configuration,
@@ -91,6 +94,7 @@ impl RedisConfig {
             ttl: Ttl::nearest(Duration::from_secs(10)),
             keep_tokens: Duration::from_hours(24),
             connect_timeout: Duration::from_secs(2),
+            participant: Participant::default(),
         }
     }
 

@@ -4,9 +4,12 @@ use std::time::Duration;
 
 use pawl_lock::{Ttl, quorum::InvalidQuorumError};
 
-use crate::redis::{
-    InvalidUrlError, RedisConfig,
-    connection::{CredentialsSource, TlsSource},
+use crate::{
+    Participant,
+    redis::{
+        InvalidUrlError, RedisConfig,
+        connection::{CredentialsSource, TlsSource},
+    },
 };
 
 /// The configuration of a [`super::RedlockBackend`].
@@ -31,6 +34,8 @@ pub struct RedlockConfig {
     pub keep_tokens: Duration,
     /// The timeout for dialing, including TLS and authentication.
     pub connect_timeout: Duration,
+    /// The sidecar that the backend is opened for.
+    pub participant: Participant,
 }
 
 /// The reason why a list of nodes is invalid.
@@ -80,6 +85,7 @@ impl RedlockConfig {
             max_ttl: Ttl::try_new(Duration::from_mins(5)).unwrap_or(Ttl::MAX),
             keep_tokens: defaults.keep_tokens,
             connect_timeout: defaults.connect_timeout,
+            participant: defaults.participant,
         }
     }
 
@@ -103,6 +109,7 @@ impl RedlockConfig {
             credentials: self.credentials.clone(),
             tls: self.tls.clone(),
             connect_timeout: self.connect_timeout,
+            participant: self.participant.clone(),
             ..RedisConfig::new(url)
         }
     }

@@ -164,10 +164,6 @@ pub trait Backend: Send + Sync + 'static {
     /// the finding is a [recovery pause](Finding::recovering).
     async fn check(&self) -> Result<Vec<Finding>, BackendError>;
 
-    /// Names the sidecar's pod or host, which its holds then show as [`Holder::host`]. Call this
-    /// once, before any other call.
-    fn set_host(&self, host: &Owner);
-
     /// Applies a change to the policy's default and maximum ttl. Existing holds and calls in flight
     /// are not affected. The default implementation does nothing, which suits backends that do not
     /// depend on these values.

@@ -8,7 +8,7 @@ use std::{
     time::Duration,
 };
 
-use pawl_backends::Scope;
+use pawl_backends::{Participant, Scope};
 use pawl_lock::{
     BackendToken, HoldId, Key, Namespace, PolicyName,
     backend::{AcquireRequest, BackendProfile},
@@ -74,13 +74,14 @@ impl CaseContext {
 
     /// Starts a sidecar in the given scope.
     pub async fn sidecar_in(&self, scope: &Scope) -> BackendHandle {
-        BackendHandle::spawn(self.server.connect(scope).await).resending_after(RESEND_AFTER)
+        let backend = self.server.connect(scope, Participant::default()).await;
+        BackendHandle::spawn(backend).resending_after(RESEND_AFTER)
     }
 
     /// Starts a sidecar in the case's scope that names its pod or host.
     pub async fn sidecar_on(&self, host: &str) -> BackendHandle {
-        let backend = self.server.connect(&self.scope).await;
-        backend.set_host(&owner(host));
+        let participant = Participant::on(owner(host));
+        let backend = self.server.connect(&self.scope, participant).await;
         BackendHandle::spawn(backend).resending_after(RESEND_AFTER)
     }
 

@@ -3,7 +3,7 @@
 use std::{ffi::OsString, process::Command, sync::Arc, time::Duration};
 
 use parking_lot::Mutex;
-use pawl_backends::{Login, Scope, ValueSource, bucket::BucketConfig};
+use pawl_backends::{Login, Participant, Scope, ValueSource, bucket::BucketConfig};
 use pawl_fixtures::wait::wait_until;
 use pawl_kit::{clock::Clock, secrets::Secret};
 use rustix::process::Signal;
@@ -261,6 +261,7 @@ pub fn config(port: u16, scope: &Scope) -> BucketConfig {
         tls,
         secrets_fingerprint: Arc::new(|| None),
         scope: scope.clone(),
+        participant: Participant::default(),
         unused_after: Duration::from_hours(1),
         clock: Clock::system(),
     }

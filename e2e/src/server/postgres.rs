@@ -21,7 +21,7 @@ use std::{
 
 use parking_lot::Mutex;
 use pawl_backends::{
-    Scope,
+    Participant, Scope,
     postgres::{Credentials, Endpoint, PostgresConfig, PostgresMode, SchemaName},
 };
 use pawl_fixtures::wait::wait_for;
@@ -374,6 +374,7 @@ pub fn config(url: &str, mode: PostgresMode, scope: &Scope) -> PostgresConfig {
         schema: SchemaName::default(),
         trusted_roles: Vec::new(),
         scope: scope.clone(),
+        participant: Participant::default(),
         identity: format!("test-{}", std::process::id()),
         ttl: Ttl::try_new(Duration::from_secs(10)).expect("a valid ttl"),
         max_ttl: Ttl::try_new(Duration::from_mins(1)).expect("a valid ttl"),

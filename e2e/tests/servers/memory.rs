@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
-use pawl_backends::{Scope, memory::MemoryStore};
+use pawl_backends::{Participant, Scope, memory::MemoryStore};
 use pawl_e2e::conformance::{ServerCapabilities, TestServer};
 use pawl_kit::clock::Clock;
 use pawl_lock::Backend;
@@ -15,8 +15,12 @@ fn start() -> Arc<dyn TestServer> {
 }
 
 impl TestServer for MemoryFixture {
-    fn connect<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Arc<dyn Backend>> {
-        Box::pin(async { Arc::new(self.0.connect(scope)) as Arc<dyn Backend> })
+    fn connect<'a>(
+        &'a self,
+        scope: &'a Scope,
+        participant: Participant,
+    ) -> BoxFuture<'a, Arc<dyn Backend>> {
+        Box::pin(async { Arc::new(self.0.connect_as(scope, participant)) as Arc<dyn Backend> })
     }
 
     fn capabilities(&self) -> ServerCapabilities {

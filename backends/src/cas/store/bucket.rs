@@ -29,7 +29,7 @@ use tokio::sync::OnceCell;
 use super::{ConditionalWrite, RecordName, RecordPage, Store, StoredRecord, WriteResult};
 use crate::cas::server_clock::ServerClock;
 use crate::{
-    Login, Scope, ValueSource,
+    Login, Participant, Scope, ValueSource,
     cas::{CasBackend, floor::CachedFloor, store::StoreWatcher},
     connection::backoff::FingerprintSource,
 };
@@ -86,6 +86,8 @@ pub struct BucketConfig {
     pub secrets_fingerprint: FingerprintSource,
     /// The scope that separates the keys of this policy from those of others.
     pub scope: Scope,
+    /// The sidecar that the backend is opened for.
+    pub participant: Participant,
     /// The minimum time for which the record of an unused key is kept.
     pub unused_after: Duration,
     /// The local clock. Its wall time is corrected to match the server's.
@@ -125,6 +127,7 @@ impl Bucket {
     /// Creates the backend. It does not connect until its first call.
     pub fn open(config: BucketConfig) -> Self {
         let clock = config.clock.clone();
+        let participant = config.participant.clone();
         // The URL splits into the scheme, an empty part, the bucket and the prefix.
         let prefix = config.url.splitn(4, '/').nth(3).unwrap_or_default();
         // Make the scope a single path segment, so that listing one scope never includes another.
@@ -140,7 +143,7 @@ impl Bucket {
             unquotes_e_tags: AtomicBool::new(false),
             can_delete: OnceCell::new(),
         };
-        Self::new(store, clock)
+        Self::new(store, clock, participant)
     }
 }
 

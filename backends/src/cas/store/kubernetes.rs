@@ -54,6 +54,7 @@ impl Kubernetes {
     /// Creates the backend. It does not connect until its first call.
     pub fn open(config: KubernetesConfig) -> Self {
         let clock = config.clock.clone();
+        let participant = config.participant.clone();
         let store = KubernetesStore {
             lease_mapper: LeaseMapper::new(config.scope.clone(), &config.policy),
             connections: ConnectionManager::with_dialer(config.access.clone(), Arc::default()),
@@ -63,7 +64,7 @@ impl Kubernetes {
             last_outage: startup::LastOutage::new(clock.clone()),
             config,
         };
-        Self::new(store, clock)
+        Self::new(store, clock, participant)
     }
 }
 

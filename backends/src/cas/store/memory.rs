@@ -25,7 +25,7 @@ use tokio::sync::broadcast::{self, error::RecvError};
 use super::{ConditionalWrite, RecordName, RecordPage, Store, StoredRecord, WriteResult};
 use crate::cas::server_clock::ServerClock;
 use crate::{
-    Scope,
+    Participant, Scope,
     cas::{CasBackend, store::StoreWatcher},
 };
 
@@ -87,7 +87,12 @@ impl MemoryStore {
 
     /// Creates a backend on this store. All backends with the same scope share their keys.
     pub fn connect(&self, scope: &Scope) -> Memory {
-        Memory::new(self.scoped(scope), self.clock.clone())
+        self.connect_as(scope, Participant::default())
+    }
+
+    /// Like [`Self::connect`], for a particular sidecar.
+    pub fn connect_as(&self, scope: &Scope, participant: Participant) -> Memory {
+        Memory::new(self.scoped(scope), self.clock.clone(), participant)
     }
 
     /// Returns the raw records of one scope as a [`Store`], without the lock algorithm on top.

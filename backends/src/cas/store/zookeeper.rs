@@ -21,7 +21,7 @@ use pawl_lock::{
 
 use super::{ConditionalWrite, RecordName, RecordPage, Store, StoredRecord, WriteResult};
 use crate::{
-    Login, Scope, ValueSource,
+    Login, Participant, Scope, ValueSource,
     cas::{
         CasBackend,
         server_clock::ServerClock,
@@ -66,6 +66,8 @@ pub struct ZookeeperConfig {
     pub secrets_fingerprint: FingerprintSource,
     /// The scope that separates the keys of this policy from those of others.
     pub scope: Scope,
+    /// The sidecar that the backend is opened for.
+    pub participant: Participant,
     /// The minimum time for which the record of an unused key is kept.
     pub unused_after: Duration,
     /// The local clock. Its wall time is corrected to match the ZooKeeper leader's.
@@ -99,6 +101,7 @@ impl Zookeeper {
             .replace('@', "%40");
         let scope_path = format!("{}/{scope}", config.chroot);
         let clock = config.clock.clone();
+        let participant = config.participant.clone();
         let response_timeout = Arc::default();
 
         let dialer = ZookeeperDialer {
@@ -111,7 +114,7 @@ impl Zookeeper {
             connections: ConnectionManager::with_dialer(dialer, response_timeout),
             watched: Mutex::default(),
         };
-        Self::new(store, clock)
+        Self::new(store, clock, participant)
     }
 }
 

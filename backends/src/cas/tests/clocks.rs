@@ -21,7 +21,11 @@ fn connect(world: &Arc<World>, ahead_ms: i64) -> Arc<CasBackend<SimulatedStore>>
     let process = SimulatedProcess::with_correct_clock(world);
     let mut store = SimulatedStore::new(world, &process);
     store.server_skew_ms = ahead_ms;
-    Arc::new(CasBackend::new(store, process.clock()))
+    Arc::new(CasBackend::new(
+        store,
+        process.clock(),
+        crate::Participant::default(),
+    ))
 }
 
 /// Leaves a `minHold` of [`KEEP`] on the key of a polling request.

@@ -36,7 +36,11 @@ fn backends<const N: usize>() -> [Arc<CasBackend<SimulatedStore>>; N] {
 pub(super) fn new_backend(world: &Arc<World>) -> Arc<CasBackend<SimulatedStore>> {
     let process = SimulatedProcess::new(world, 1);
     let store = SimulatedStore::new(world, &process);
-    Arc::new(CasBackend::new(store, process.clock()))
+    Arc::new(CasBackend::new(
+        store,
+        process.clock(),
+        crate::Participant::default(),
+    ))
 }
 
 /// Runs a backend's background work until the returned set is dropped.

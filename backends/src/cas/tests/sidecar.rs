@@ -104,7 +104,7 @@ impl SimulatedSidecar {
         config: &SlotConfig,
     ) -> Self {
         let store = SimulatedStore::new(world, &process);
-        let mut backend = CasBackend::new(store, process.clock());
+        let mut backend = CasBackend::new(store, process.clock(), crate::Participant::default());
         backend.local.random = random;
         let backend = Arc::new(backend);
 

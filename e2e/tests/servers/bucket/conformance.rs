@@ -3,7 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
-use pawl_backends::{Scope, bucket::Bucket};
+use pawl_backends::{
+    Participant, Scope,
+    bucket::{Bucket, BucketConfig},
+};
 use pawl_e2e::{
     conformance::{ServerCapabilities, TestServer},
     server::{
@@ -51,8 +54,15 @@ impl Drop for BucketFixture {
 }
 
 impl TestServer for BucketFixture {
-    fn connect<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Arc<dyn Backend>> {
-        let backend = Bucket::open(config(self.proxy.port(), scope));
+    fn connect<'a>(
+        &'a self,
+        scope: &'a Scope,
+        participant: Participant,
+    ) -> BoxFuture<'a, Arc<dyn Backend>> {
+        let backend = Bucket::open(BucketConfig {
+            participant,
+            ..config(self.proxy.port(), scope)
+        });
         Box::pin(async { Arc::new(backend) as Arc<dyn Backend> })
     }
 

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use pawl_backends::{
-    Scope,
+    Participant, Scope,
     etcd::{Etcd, EtcdConfig},
 };
 use pawl_e2e::{
@@ -59,10 +59,17 @@ impl Drop for EtcdFixture {
 }
 
 impl TestServer for EtcdFixture {
-    fn connect<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Arc<dyn Backend>> {
+    fn connect<'a>(
+        &'a self,
+        scope: &'a Scope,
+        participant: Participant,
+    ) -> BoxFuture<'a, Arc<dyn Backend>> {
         let url = |proxy: &TcpProxy| format!("http://127.0.0.1:{}", proxy.port());
         let urls = self.proxies.iter().map(url).collect();
-        let config = EtcdConfig::new(urls, scope.clone(), Clock::system());
+        let config = EtcdConfig {
+            participant,
+            ..EtcdConfig::new(urls, scope.clone(), Clock::system())
+        };
         let backend: Arc<dyn Backend> = Arc::new(Etcd::open(config).expect("valid URLs"));
         Box::pin(async { backend })
     }

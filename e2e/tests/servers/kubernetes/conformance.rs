@@ -3,7 +3,10 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
-use pawl_backends::{Scope, kubernetes::Kubernetes};
+use pawl_backends::{
+    Participant, Scope,
+    kubernetes::{Kubernetes, KubernetesConfig},
+};
 use pawl_e2e::{
     conformance::{ServerCapabilities, TestServer},
     server::{
@@ -56,11 +59,18 @@ impl Drop for KubernetesFixture {
 }
 
 impl TestServer for KubernetesFixture {
-    fn connect<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Arc<dyn Backend>> {
+    fn connect<'a>(
+        &'a self,
+        scope: &'a Scope,
+        participant: Participant,
+    ) -> BoxFuture<'a, Arc<dyn Backend>> {
         let mut access = self.server.config_for(&self.account);
         let url = format!("https://127.0.0.1:{}", self.proxy.port());
         access.cluster_url = url.parse().expect("a valid URL");
-        let backend = Kubernetes::open(config(access, scope));
+        let backend = Kubernetes::open(KubernetesConfig {
+            participant,
+            ..config(access, scope)
+        });
         Box::pin(async { Arc::new(backend) as Arc<dyn Backend> })
     }
 

@@ -12,7 +12,7 @@ use kube::{
     api::{DeleteParams, ListParams, Patch, PatchParams},
 };
 use pawl_backends::{
-    Scope,
+    Participant, Scope,
     kubernetes::{ApiAccess, Kubernetes, KubernetesConfig, RequestBudget},
 };
 use pawl_e2e::{
@@ -48,6 +48,7 @@ pub(crate) fn config(access: kube::Config, scope: &Scope) -> KubernetesConfig {
         namespace: Namespace::try_new(NAMESPACE).expect("a valid namespace"),
         policy: PolicyName::try_new("conformance").expect("a valid name"),
         scope: scope.clone(),
+        participant: Participant::default(),
         access: ApiAccess::Explicit(Box::new(access)),
         budget: RequestBudget::default(),
         unused_after: Duration::from_mins(10),

@@ -5,8 +5,8 @@ use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use pawl_backends::{
-    Scope,
-    postgres::{PostgresBackend, PostgresMode},
+    Participant, Scope,
+    postgres::{PostgresBackend, PostgresConfig, PostgresMode},
 };
 use pawl_e2e::{
     conformance::{ServerCapabilities, TestServer},
@@ -44,12 +44,19 @@ impl PostgresFixture {
 }
 
 impl TestServer for PostgresFixture {
-    fn connect<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Arc<dyn Backend>> {
+    fn connect<'a>(
+        &'a self,
+        scope: &'a Scope,
+        participant: Participant,
+    ) -> BoxFuture<'a, Arc<dyn Backend>> {
         let url = self
             .pooler
             .as_ref()
             .map_or(self.server.url(), PgBouncer::url);
-        let config = config(&url, self.mode, scope);
+        let config = PostgresConfig {
+            participant,
+            ..config(&url, self.mode, scope)
+        };
         Box::pin(async { Arc::new(PostgresBackend::new(config)) as Arc<dyn Backend> })
     }
 

@@ -2,9 +2,12 @@
 
 use std::fs;
 
-use pawl_backends::postgres::PostgresMode;
+use pawl_backends::{
+    Participant,
+    postgres::{PostgresConfig, PostgresMode},
+};
 use pawl_e2e::{
-    harness::BackendHandle,
+    harness::{BackendHandle, owner},
     server::postgres::{self, PostgresOptions, PostgresServer},
 };
 use serde_json::Value;
@@ -31,7 +34,10 @@ impl RecordedServer for PostgresServer {
 
     fn open_backend(&self) -> BackendHandle {
         let mode = PostgresMode::Advisory;
-        open_backend(postgres::config(&self.url(), mode, &Self::scope()))
+        open_backend(PostgresConfig {
+            participant: Participant::on(owner("web-3")),
+            ..postgres::config(&self.url(), mode, &Self::scope())
+        })
     }
 
     async fn dump(&self) -> RawValues {

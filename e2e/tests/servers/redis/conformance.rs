@@ -11,7 +11,7 @@ use std::{
 
 use futures::future::BoxFuture;
 use pawl_backends::{
-    Scope,
+    Participant, Scope,
     redis::{RedisBackend, RedisConfig},
 };
 use pawl_e2e::{
@@ -66,8 +66,15 @@ fn start_fixture(appendonly: bool) -> Arc<dyn TestServer> {
 }
 
 impl TestServer for RedisFixture {
-    fn connect<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Arc<dyn Backend>> {
-        let config = self.pause.config(&self.server.url());
+    fn connect<'a>(
+        &'a self,
+        scope: &'a Scope,
+        participant: Participant,
+    ) -> BoxFuture<'a, Arc<dyn Backend>> {
+        let config = RedisConfig {
+            participant,
+            ..self.pause.config(&self.server.url())
+        };
         let backend =
             RedisBackend::new(config, scope.clone(), rand::random()).expect("a valid URL");
         Box::pin(async { Arc::new(backend) as Arc<dyn Backend> })

@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use pawl_backends::{
-    Scope,
+    Participant, Scope,
     redlock::{RedlockBackend, RedlockConfig},
 };
 use pawl_e2e::{
@@ -21,13 +21,18 @@ fn start() -> Arc<dyn TestServer> {
 }
 
 impl TestServer for RedlockFixture {
-    fn connect<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Arc<dyn Backend>> {
+    fn connect<'a>(
+        &'a self,
+        scope: &'a Scope,
+        participant: Participant,
+    ) -> BoxFuture<'a, Arc<dyn Backend>> {
         Box::pin(async move {
             let config = RedlockConfig {
                 // A node counts only after it has been up for `max_ttl`. The cases never restart a
                 // single node, so the smallest value is safe and avoids minutes of waiting.
                 max_ttl: Ttl::MIN,
                 node_timeout: Some(Duration::from_secs(2)),
+                participant,
                 ..RedlockConfig::new(self.0.urls())
             };
             let backend =

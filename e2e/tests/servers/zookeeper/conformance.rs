@@ -4,7 +4,10 @@
 use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
-use pawl_backends::{Scope, zookeeper::Zookeeper};
+use pawl_backends::{
+    Participant, Scope,
+    zookeeper::{Zookeeper, ZookeeperConfig},
+};
 use pawl_e2e::{
     conformance::{ServerCapabilities, TestServer},
     server::{
@@ -81,9 +84,16 @@ impl Drop for ZookeeperFixture {
 }
 
 impl TestServer for ZookeeperFixture {
-    fn connect<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Arc<dyn Backend>> {
+    fn connect<'a>(
+        &'a self,
+        scope: &'a Scope,
+        participant: Participant,
+    ) -> BoxFuture<'a, Arc<dyn Backend>> {
         let ports: Vec<_> = self.proxies.iter().map(TcpProxy::port).collect();
-        let config = config(&ports, scope);
+        let config = ZookeeperConfig {
+            participant,
+            ..config(&ports, scope)
+        };
         let backend: Arc<dyn Backend> = Arc::new(Zookeeper::open(config));
         Box::pin(async { backend })
     }

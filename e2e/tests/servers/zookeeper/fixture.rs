@@ -6,7 +6,7 @@ use std::{
 };
 
 use pawl_backends::{
-    Scope,
+    Participant, Scope,
     zookeeper::{Zookeeper, ZookeeperConfig},
 };
 use pawl_e2e::{
@@ -45,6 +45,7 @@ pub(crate) fn config(ports: &[u16], scope: &Scope) -> ZookeeperConfig {
         tls: None,
         secrets_fingerprint: Arc::new(|| None),
         scope: scope.clone(),
+        participant: Participant::default(),
         unused_after: Duration::from_mins(2),
         clock: Clock::system(),
     }

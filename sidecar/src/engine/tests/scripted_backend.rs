@@ -14,7 +14,7 @@ use std::{
 use pawl_backends::memory::Memory;
 use pawl_kit::clock::Clock;
 use pawl_lock::{
-    Backend, BackendError, Key, KeyPrefix, Occurrence, Owner,
+    Backend, BackendError, Key, KeyPrefix, Occurrence,
     backend::{
         AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendProfile,
         CallOutcome, ErrorCategory, EventHandler, Finding, KeyInspection, KeyPage, ReleaseRequest,
@@ -229,10 +229,6 @@ impl Backend for ScriptedBackend {
         self.script
             .intercept(BackendOperation::Break, self.memory.write_break(write))
             .await
-    }
-
-    fn set_host(&self, host: &Owner) {
-        self.memory.set_host(host);
     }
 
     fn check_wall_clocks(&self) -> Result<(), BackendError> {

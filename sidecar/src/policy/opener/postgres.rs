@@ -2,9 +2,12 @@
 
 use std::sync::Arc;
 
-use pawl_backends::postgres::{
-    Credentials, CredentialsSource, Endpoint, PostgresBackend, PostgresConfig, PostgresMode,
-    SchemaName, TlsSource,
+use pawl_backends::{
+    Participant,
+    postgres::{
+        Credentials, CredentialsSource, Endpoint, PostgresBackend, PostgresConfig, PostgresMode,
+        SchemaName, TlsSource,
+    },
 };
 use pawl_crds::conditions::reasons;
 use pawl_kit::clock::Clock;
@@ -17,6 +20,7 @@ use crate::engine::{BackendConfig, OpenError};
 pub(super) fn open(
     postgres: &pawl_crds::PostgresSpec,
     config: &BackendConfig,
+    participant: Participant,
     secrets: &PolicySecrets,
     identity: &Owner,
     clock: &Clock,
@@ -62,6 +66,7 @@ pub(super) fn open(
         schema: SchemaName::try_new(schema).map_err(|error| invalid("schema", &error))?,
         trusted_roles: trusted_roles.clone(),
         scope: config.scope.clone(),
+        participant,
         identity: identity.to_string(),
         ttl: config.ttl,
         max_ttl: config.max_ttl,

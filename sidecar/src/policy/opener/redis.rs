@@ -2,10 +2,13 @@
 
 use std::sync::Arc;
 
-use pawl_backends::redis::{
-    RedisBackend, RedisClusterBackend, RedisConfig, SentinelConfig,
-    connection::{CredentialsSource, RedisCredentials, TlsSource},
-    errors::RedisBackendError,
+use pawl_backends::{
+    Participant,
+    redis::{
+        RedisBackend, RedisClusterBackend, RedisConfig, SentinelConfig,
+        connection::{CredentialsSource, RedisCredentials, TlsSource},
+        errors::RedisBackendError,
+    },
 };
 use pawl_crds::{
     ApiDuration, CredentialsSecretRef, EvictionMode, RecoveryPauseMode, RedisSentinel,
@@ -25,6 +28,7 @@ use crate::engine::{BackendConfig, OpenError};
 pub(super) fn open(
     redis: &pawl_crds::RedisSpec,
     config: &BackendConfig,
+    participant: Participant,
     secrets: &PolicySecrets,
 ) -> Result<Arc<dyn Backend>, OpenError> {
     let pawl_crds::RedisSpec {
@@ -73,6 +77,7 @@ pub(super) fn open(
         recovery_pause: *recovery_pause != Some(RecoveryPauseMode::Disabled),
         ttl: config.ttl,
         keep_tokens: keep_tokens.map_or(defaults.keep_tokens, ApiDuration::as_std),
+        participant,
         ..defaults
     };
 

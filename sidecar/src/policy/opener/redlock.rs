@@ -2,7 +2,10 @@
 
 use std::sync::Arc;
 
-use pawl_backends::redlock::{RedlockBackend, RedlockConfig};
+use pawl_backends::{
+    Participant,
+    redlock::{RedlockBackend, RedlockConfig},
+};
 use pawl_crds::{ApiDuration, conditions::reasons};
 use pawl_kit::clock::Clock;
 use pawl_lock::Backend;
@@ -17,6 +20,7 @@ use crate::engine::{BackendConfig, OpenError};
 pub(super) fn open(
     redlock: &pawl_crds::RedlockSpec,
     config: &BackendConfig,
+    participant: Participant,
     secrets: &PolicySecrets,
     clock: &Clock,
 ) -> Result<Arc<dyn Backend>, OpenError> {
@@ -47,6 +51,7 @@ pub(super) fn open(
         node_timeout: node_timeout.map(ApiDuration::as_std),
         max_ttl: config.max_ttl,
         keep_tokens: keep_tokens.map_or(defaults.keep_tokens, ApiDuration::as_std),
+        participant,
         ..defaults
     };
 

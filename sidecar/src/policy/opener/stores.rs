@@ -3,7 +3,7 @@
 use std::{sync::Arc, time::Duration};
 
 use pawl_backends::{
-    Login, ValueSource,
+    Login, Participant, ValueSource,
     bucket::{Bucket, BucketConfig, IdentityHosts},
     etcd::{Etcd, EtcdConfig},
     kubernetes::{ApiAccess, Kubernetes, KubernetesConfig, RequestBudget},
@@ -24,6 +24,7 @@ type OpenResult = Result<Arc<dyn Backend>, OpenError>;
 pub(super) fn open_etcd(
     spec: &pawl_crds::EtcdSpec,
     config: &BackendConfig,
+    participant: Participant,
     secrets: &PolicySecrets,
     clock: &Clock,
 ) -> OpenResult {
@@ -41,6 +42,7 @@ pub(super) fn open_etcd(
             .transpose()?,
         secrets_fingerprint: Arc::new(secrets.fingerprint_source()),
         max_ttl: config.max_ttl,
+        participant,
         ..EtcdConfig::new(endpoints.clone(), config.scope.clone(), clock.clone())
     });
 
@@ -55,6 +57,7 @@ pub(super) fn open_etcd(
 pub(super) fn open_zookeeper(
     spec: &pawl_crds::ZookeeperSpec,
     config: &BackendConfig,
+    participant: Participant,
     secrets: &PolicySecrets,
     clock: &Clock,
 ) -> OpenResult {
@@ -75,6 +78,7 @@ pub(super) fn open_zookeeper(
             .transpose()?,
         secrets_fingerprint: Arc::new(secrets.fingerprint_source()),
         scope: config.scope.clone(),
+        participant,
         unused_after: Duration::from_mins(2),
         clock: clock.clone(),
     })))
@@ -82,6 +86,7 @@ pub(super) fn open_zookeeper(
 
 pub(super) fn open_kubernetes(
     config: &BackendConfig,
+    participant: Participant,
     budget: &RequestBudget,
     clock: &Clock,
 ) -> OpenResult {
@@ -89,6 +94,7 @@ pub(super) fn open_kubernetes(
         namespace: config.namespace.clone(),
         policy: config.policy.clone(),
         scope: config.scope.clone(),
+        participant,
         access: ApiAccess::Inferred,
         budget: budget.clone(),
         unused_after: Duration::from_mins(10),
@@ -99,6 +105,7 @@ pub(super) fn open_kubernetes(
 pub(super) fn open_bucket(
     spec: &pawl_crds::BucketSpec,
     config: &BackendConfig,
+    participant: Participant,
     secrets: &PolicySecrets,
     trust: &PolicyTrust,
     clock: &Clock,
@@ -131,6 +138,7 @@ pub(super) fn open_bucket(
         tls: tls_source(secrets, tls.as_ref())?,
         secrets_fingerprint: Arc::new(secrets.fingerprint_source()),
         scope: config.scope.clone(),
+        participant,
         unused_after: Duration::from_hours(1),
         clock: clock.clone(),
     })))

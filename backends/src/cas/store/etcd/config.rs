@@ -5,7 +5,7 @@ use std::{sync::Arc, time::Duration};
 use pawl_kit::clock::Clock;
 use pawl_lock::Ttl;
 
-use crate::{Login, Scope, ValueSource, connection::backoff::FingerprintSource};
+use crate::{Login, Participant, Scope, ValueSource, connection::backoff::FingerprintSource};
 
 /// The configuration of an [`Etcd`](super::Etcd) backend.
 #[derive(Clone)]
@@ -21,6 +21,8 @@ pub struct EtcdConfig {
     pub secrets_fingerprint: FingerprintSource,
     /// The scope that separates the keys of this policy from those of others.
     pub scope: Scope,
+    /// The sidecar that the backend is opened for.
+    pub participant: Participant,
     /// The maximum ttl that the policy allows. After the cluster is restored, nothing is granted
     /// for this long.
     pub max_ttl: Ttl,
@@ -39,6 +41,7 @@ impl EtcdConfig {
             tls: None,
             secrets_fingerprint: Arc::new(|| None),
             scope,
+            participant: Participant::default(),
             max_ttl: Ttl::MAX,
             unused_after: Duration::from_mins(2),
             clock,

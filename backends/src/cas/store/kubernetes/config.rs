@@ -6,7 +6,7 @@ use pawl_kit::clock::Clock;
 use pawl_lock::{Namespace, PolicyName};
 
 use super::RequestBudget;
-use crate::Scope;
+use crate::{Participant, Scope};
 
 /// The configuration of a [`Kubernetes`](super::Kubernetes) backend.
 #[derive(Clone)]
@@ -17,6 +17,8 @@ pub struct KubernetesConfig {
     pub policy: PolicyName,
     /// The scope that separates the keys of this policy from those of others.
     pub scope: Scope,
+    /// The sidecar that the backend is opened for.
+    pub participant: Participant,
     /// How to reach the API server and authenticate to it.
     pub access: ApiAccess,
     /// The rate limit for requests. Backends that have clones of the same budget share the limit.

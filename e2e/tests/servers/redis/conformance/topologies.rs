@@ -4,7 +4,7 @@ use std::{sync::Arc, time::Duration};
 
 use futures::future::BoxFuture;
 use pawl_backends::{
-    Scope,
+    Participant, Scope,
     redis::{
         RedisBackend, RedisClusterBackend, RedisConfig, SentinelConfig,
         connection::CredentialsSource,
@@ -75,8 +75,20 @@ pub(crate) fn on_a_cluster() -> Arc<dyn TestServer> {
 struct TopologyFixture<T>(T, PauseSwitch);
 
 impl<T: Topology> TestServer for TopologyFixture<T> {
-    fn connect<'a>(&'a self, scope: &'a Scope) -> BoxFuture<'a, Arc<dyn Backend>> {
-        Box::pin(async { self.0.backend(self.1.config(""), scope.clone()) })
+    fn connect<'a>(
+        &'a self,
+        scope: &'a Scope,
+        participant: Participant,
+    ) -> BoxFuture<'a, Arc<dyn Backend>> {
+        Box::pin(async {
+            self.0.backend(
+                RedisConfig {
+                    participant,
+                    ..self.1.config("")
+                },
+                scope.clone(),
+            )
+        })
     }
 
     fn capabilities(&self) -> ServerCapabilities {
