@@ -492,6 +492,52 @@ paths:
         "4XX": { $ref: "#/components/responses/Refused" }
         "5XX": { $ref: "#/components/responses/Refused" }
 
+  /v1/status:
+    get:
+      operationId: getStatusOfAll
+      tags: [locks]
+      summary: Whether all policies grant locks
+      description: >-
+        The sidecar checks the backend for this request, which takes up to about 10 s if it hangs. The status code is 200
+        even if no lock is granted.
+      responses:
+        "200":
+          description: The result of the check.
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/SidecarStatus"
+        "400": { $ref: "#/components/responses/BadRequest" }
+        "401": { $ref: "#/components/responses/Unauthorized" }
+        "404": { $ref: "#/components/responses/NoPolicy" }
+        "429": { $ref: "#/components/responses/TooMany" }
+        "4XX": { $ref: "#/components/responses/Refused" }
+        "5XX": { $ref: "#/components/responses/Refused" }
+
+  /v1/status/{policy}:
+    parameters:
+      - $ref: "#/components/parameters/policy"
+    get:
+      operationId: getStatus
+      tags: [locks]
+      summary: Whether a policy grants locks
+      description: >-
+        The sidecar checks the backend for this request, which takes up to about 10 s if it hangs. The status code is 200
+        even if no lock is granted.
+      responses:
+        "200":
+          description: The result of the check.
+          content:
+            application/json:
+              schema:
+                $ref: "#/components/schemas/SidecarStatus"
+        "400": { $ref: "#/components/responses/BadRequest" }
+        "401": { $ref: "#/components/responses/Unauthorized" }
+        "404": { $ref: "#/components/responses/NoPolicy" }
+        "429": { $ref: "#/components/responses/TooMany" }
+        "4XX": { $ref: "#/components/responses/Refused" }
+        "5XX": { $ref: "#/components/responses/Refused" }
+
   /v1/version:
     get:
       operationId: getVersion
@@ -865,6 +911,10 @@ components:
             Why an exclusive acquire without `wait` would be refused. Absent if it would be granted.
           type: string
           enum: [held, overdue, lock_delay, min_hold, reserved, contended, recovering]
+        retryAfterMs:
+          description: How long the recovery pause still lasts. Present only if `reason` is `recovering`.
+          type: integer
+          minimum: 0
         owner: { $ref: "#/components/schemas/Owner" }
         host: { $ref: "#/components/schemas/Host" }
         mode: { $ref: "#/components/schemas/Mode" }
@@ -933,6 +983,12 @@ components:
               error:
                 description: Why the key's stored value cannot be read. The other fields are then absent.
                 type: string
+        reason:
+          description: >-
+            `recovering` on the last page during a recovery pause. A key that is not listed may then have a holder that the
+            backend has lost.
+          type: string
+        retryAfterMs: { description: How long that pause still lasts., type: integer, minimum: 0 }
         nextCursor:
           description: The `cursor` of the next page. Absent on the last one.
           type: string
@@ -999,6 +1055,60 @@ components:
                 description: Present and true if the caller takes any of several permits.
                 type: boolean
         waiters: { type: integer, minimum: 0 }
+    SidecarStatus:
+      type: object
+      additionalProperties: true
+      required: [grants, policies, hiddenPolicies, refusedFiles]
+      properties:
+        grants:
+          description: Whether there is a policy, each one grants locks, and none is hidden or refused.
+          type: boolean
+        policies: { type: array, items: { $ref: "#/components/schemas/PolicyStatus" } }
+        hiddenPolicies:
+          description: How many policies are left out because the request lacks the pod's token.
+          type: integer
+          minimum: 0
+        refusedFiles:
+          description: The policy files of which no version is served.
+          type: array
+          items:
+            type: object
+            additionalProperties: true
+            required: [file, reason, message]
+            properties:
+              file: { type: string }
+              reason: { type: string }
+              message: { type: string }
+    PolicyStatus:
+      type: object
+      additionalProperties: true
+      required: [policy, server, grants, findings]
+      properties:
+        policy: { $ref: "#/components/schemas/PolicyName" }
+        server: { description: The backend and its addresses., type: string }
+        grants: { type: boolean }
+        detail: { description: Why no lock is granted., type: string }
+        pause:
+          description: The recovery pause. Absent if there is none.
+          type: object
+          additionalProperties: true
+          required: [retryAfterMs, until, pending]
+          properties:
+            retryAfterMs: { $ref: "#/components/schemas/Millis" }
+            until: { type: string, format: date-time }
+            pending:
+              description: Whether it has not begun, so that its end is an estimate. Only `pawl --backend` finds such a pause.
+              type: boolean
+        findings:
+          type: array
+          items:
+            type: object
+            additionalProperties: true
+            required: [reason, isFatal, message]
+            properties:
+              reason: { type: string }
+              isFatal: { description: Whether it keeps locks from being granted., type: boolean }
+              message: { description: The problem and its remedy., type: string }
     SidecarVersion:
       type: object
       additionalProperties: true

@@ -32,7 +32,7 @@ use pawl_lock::{
     mark::{Mark, MarkRequest, MarkResponse},
     record::{
         CapacityError, HeartbeatQuery, RecordCodec as _, RecordParseError, RecordUpdate,
-        WallClockBounds,
+        RecordVersion, WallClockBounds,
         heartbeat::{self, HeartbeatTable},
     },
     slot::MAX_CALL_TIMEOUT,
@@ -180,6 +180,10 @@ impl<S: Store> CasBackend<S> {
                     snapshot = self.revalidate(key, &name, snapshot).await?;
                     is_fresh = true;
                 }
+                UpdateDecision::Write { .. } if self.participant.is_read_only() => {
+                    let message = format!("cannot update the lock {key}: this sidecar only reads");
+                    return Err(BackendError::not_applied(ErrorCategory::Config, message));
+                }
                 UpdateDecision::Write {
                     result,
                     record,
@@ -299,13 +303,19 @@ impl<S: Store> CasBackend<S> {
         let stop = self
             .local
             .with_heartbeats(|heartbeats| heartbeats.prepare_stop(id, wall_ms, random));
-        let mut current = match stop.filter(|_| must_stop) {
+        let mut current = match stop.filter(|_| must_stop && !self.participant.is_read_only()) {
             Some(stop) => self.overwrite_heartbeat(stop).await?,
             None => self.store.read(&name).await?,
         };
         if current.is_none() {
             let placeholder = HeartbeatTable::prepare_placeholder(id, ttl, wall_ms, random);
-            current = self.overwrite_heartbeat(placeholder).await?;
+            current = if self.participant.is_read_only() {
+                // Only a grant depends on the placeholder really being stored.
+                let version = RecordVersion("".into());
+                Some(StoredRecord::new(placeholder.record.encode(), version))
+            } else {
+                self.overwrite_heartbeat(placeholder).await?
+            };
         }
 
         let Some(current) = current else {
@@ -550,7 +560,12 @@ impl<S: Store> Backend for CasBackend<S> {
                     self.cleanup_loop().await;
                 }
             };
-            tokio::join!(self.store.watch(&self.local), cleanup, self.sweep_loop());
+            let sweeps = async {
+                if self.participant.has_full_access() {
+                    self.sweep_loop().await;
+                }
+            };
+            tokio::join!(self.store.watch(&self.local), cleanup, sweeps);
         })
     }
 }

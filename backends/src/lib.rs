@@ -19,7 +19,7 @@ pub use cas::{
     },
 };
 pub use connection::manager::{Login, ValueSource};
-pub use participant::Participant;
+pub use participant::{Access, NOT_CHECKED, PAUSE_PENDING, Participant};
 pub use scope::Scope;
 
 mod batcher;

@@ -510,6 +510,10 @@ impl Backend for RedisBackend {
         self.check_health().await
     }
 
+    fn covered_ttl(&self) -> Option<Duration> {
+        self.recovery.covered_ttl()
+    }
+
     fn set_ttls(&self, ttl: Ttl, _: Ttl) {
         self.recovery.set_policy_ttl(ttl);
     }

@@ -72,7 +72,7 @@ pub(crate) struct BreakArgs {
 /// Executes `pawl break`. Each request carries the token of one lease, so it cannot hit a later
 /// holder.
 pub(crate) fn break_lease(BreakOptions { args, sidecar }: &BreakOptions) -> Result<(), CliError> {
-    let sidecar = SidecarClient::new(sidecar)?;
+    let sidecar = SidecarClient::for_repair(sidecar)?;
     sidecar.report_location();
     let state = find_held_key(&sidecar, &args.key)?;
     let seen_at = clock::now();

@@ -13,7 +13,7 @@ pub(crate) const EXIT_FAILURE: u8 = 1;
 /// `EX_USAGE` in `sysexits.h`.
 pub(crate) const EXIT_USAGE: u8 = 64;
 /// `EX_UNAVAILABLE` in `sysexits.h`.
-const EXIT_UNAVAILABLE: u8 = 69;
+pub(crate) const EXIT_UNAVAILABLE: u8 = 69;
 /// `EX_TEMPFAIL` in `sysexits.h`.
 const EXIT_BUSY: u8 = 75;
 /// `EX_PROTOCOL` in `sysexits.h`.

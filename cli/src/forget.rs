@@ -35,7 +35,7 @@ pub(crate) struct ForgetOptions {
 /// Executes `pawl forget`. It fails if there was nothing to forget, because the key, the occurrence
 /// or the server is then probably not the one that the user meant.
 pub(crate) fn forget(options: &ForgetOptions) -> Result<(), CliError> {
-    let sidecar = SidecarClient::new(&options.sidecar)?;
+    let sidecar = SidecarClient::for_repair(&options.sidecar)?;
     sidecar.report_location();
     let path = sidecar.key_path("once", &options.key);
     let only = options.occurrence.as_ref();

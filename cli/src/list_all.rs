@@ -65,6 +65,12 @@ fn print_text(KeyList { keys, summary }: &KeyList<KeyText>) -> Result<(), CliErr
     let policy = plain_text(&summary["policy"]);
     let count = held.clone().count();
     print_stdout(format_args!("policy {policy}; held keys: {count}"))?;
+    if summary["reason"] == "recovering" {
+        print_stdout(format_args!(
+            "grants are paused, because the backend may have lost locks that are missing here; {}",
+            crate::show::describe_pause(summary)
+        ))?;
+    }
 
     let rows = held.flat_map(|rows| rows.lines()).map(|row| {
         let mut cells = row.split('\t');

@@ -40,6 +40,7 @@ mod poll;
 mod run;
 mod show;
 mod sidecar;
+mod status;
 
 fn main() -> ExitCode {
     // `pawl run` re-executes this program for its helper processes, which bypass clap.
@@ -107,6 +108,7 @@ fn execute(subcommand: CliCommand) -> Result<u8, CliError> {
                 show::list(&options, key.map_err(invalid)?.as_ref())?;
             }
         }
+        CliCommand::Status(options) => return status::status(&options),
         CliCommand::Break(options) => break_lease::break_lease(&options)?,
         CliCommand::Forget(options) => forget::forget(&options)?,
         CliCommand::Guard { database } => print_stdout(database.sql().trim_end())?,

@@ -95,7 +95,7 @@ fn with_lease(
     platform::check_process_list()?;
     let limit = WaitLimit::starting_now(options.lock.wait);
     let start_timeout = limit.clamp(RESPONSE_TIMEOUT);
-    let sidecar = SidecarClient::with_start_timeout(&options.sidecar, start_timeout)?;
+    let sidecar = SidecarClient::for_locking(&options.sidecar, start_timeout)?;
 
     let result = acquire_and_run(options, &sidecar, limit, term);
     if result.as_ref().is_err_and(CliError::is_outage)

@@ -308,12 +308,26 @@ pub(crate) fn describe_key(state: &Value) -> String {
         (Some("held"), "") => format!("{key} is held"),
         (None | Some("held"), _) => format!("{key} is held by {holders}"),
         (Some(reason), _) => {
-            let text = format!("{key} is unavailable ({reason}): {}", explain(reason));
+            let mut text = format!("{key} is unavailable ({reason}): {}", explain(reason));
+            if state["retryAfterMs"].is_u64() {
+                text = format!("{text}; {}", describe_pause(state));
+            }
             if holders.is_empty() {
                 return text;
             }
             format!("{text}; it was granted to {holders}")
         }
+    }
+}
+
+/// Says how long a recovery pause still lasts, given an object with its `retryAfterMs`.
+pub(crate) fn describe_pause(pause: &Value) -> String {
+    let remaining = Duration::from_millis(pause["retryAfterMs"].as_u64().unwrap_or(0));
+    let remaining = pawl_lock::duration::display_rounded_up(remaining);
+    if pause["pending"] == true {
+        format!("pending; locks resume in about {remaining} if a sidecar connects now")
+    } else {
+        format!("locks resume in {remaining}")
     }
 }
 
@@ -354,7 +368,7 @@ fn explain(reason: &str) -> &'static str {
             "it is reserved for an earlier waiter, or until a former holder's lease expires"
         }
         "contended" => "several callers are competing for it, and none has a majority of the nodes",
-        "recovering" => "the backend may have lost locks, so grants are paused until they expire",
+        "recovering" => "the backend may have lost locks, so grants are paused",
         _ => "this version of pawl does not recognize this reason",
     }
 }

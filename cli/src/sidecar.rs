@@ -9,6 +9,7 @@ use std::{
 
 use self::{
     address::SidecarAddress,
+    private::Access,
     selection::{OuterSidecar, SelectedSidecar},
 };
 pub(crate) use self::{
@@ -62,14 +63,27 @@ pub(crate) struct SidecarClient<'a> {
 
 impl<'a> SidecarClient<'a> {
     /// Creates a client for the sidecar that the options select, and starts it if it is a private
-    /// one.
+    /// one. A private sidecar only reads from its server.
     pub(crate) fn new(options: &'a SidecarOptions) -> Result<Self, CliError> {
-        Self::with_start_timeout(options, RESPONSE_TIMEOUT)
+        Self::with_access(options, Access::ReadOnly, RESPONSE_TIMEOUT)
     }
 
-    /// Like [`Self::new`], but gives a private sidecar only `timeout` to start.
-    pub(crate) fn with_start_timeout(
+    /// Like [`Self::new`], but a private sidecar may also break leases and forget marks.
+    pub(crate) fn for_repair(options: &'a SidecarOptions) -> Result<Self, CliError> {
+        Self::with_access(options, Access::Guest, RESPONSE_TIMEOUT)
+    }
+
+    /// Like [`Self::new`], but a private sidecar grants locks, and has only `timeout` to start.
+    pub(crate) fn for_locking(
         options: &'a SidecarOptions,
+        timeout: Duration,
+    ) -> Result<Self, CliError> {
+        Self::with_access(options, Access::Full, timeout)
+    }
+
+    fn with_access(
+        options: &'a SidecarOptions,
+        access: Access,
         timeout: Duration,
     ) -> Result<Self, CliError> {
         let backend = match options.select()? {
@@ -80,7 +94,7 @@ impl<'a> SidecarClient<'a> {
             SelectedSidecar::Private(backend) => backend,
         };
 
-        let private = PrivateSidecar::start(&backend, &options.policy_fields, timeout)?;
+        let private = PrivateSidecar::start(&backend, &options.policy_fields, access, timeout)?;
         let location = private.location().to_owned();
         let exported = (!backend.is_argument).then(|| OuterSidecar {
             url: private.url().to_owned(),

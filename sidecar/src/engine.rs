@@ -20,7 +20,8 @@
 //! * [`slots`]: the slot of each key.
 //! * [`leases`]: what applications hold, and its history.
 //! * [`waiters`]: the callers of an acquire, until their grant or refusal.
-//! * [`inspect`]: who holds and waits for keys.
+//! * [`checks`]: health checks, and what follows from their results.
+//! * [`inspect`]: who holds and waits for keys, and whether a policy grants locks.
 //! * [`runs`], [`permits`] and [`breaks`]: what is composed of the above.
 //! * [`policies`]: adding, editing and removing policies.
 //! * [`driver`]: the task that polls calls and timers, and supervises the backends.
@@ -53,7 +54,10 @@ use pawl_lock::Owner;
 
 pub use driver::EngineTaskError;
 pub use error::{EngineError, FieldError, LimitKind, OverloadCause};
-pub use inspect::list_keys::{HeldKey, HeldKeys};
+pub use inspect::{
+    list_keys::{HeldKey, HeldKeys},
+    policy_status::{Pause, PolicyStatus},
+};
 pub use key_info::{
     HolderInfo, KeyInfo, KeySummary, LeaseSummary, PolicyView, SignOfLife, WaiterSummary,
 };
@@ -79,6 +83,7 @@ mod acquire;
 mod backend;
 mod breaks;
 mod calls;
+mod checks;
 mod driver;
 mod error;
 mod inspect;

@@ -37,6 +37,8 @@ pub(super) struct BackendContext {
     encoded_host: String,
     /// The policy's maximum ttl, in milliseconds.
     max_ttl_ms: AtomicU32,
+    /// The longest ttl that the epoch has recorded, as a sidecar without full access last read it.
+    pub(super) covered_ttl: Mutex<Option<Duration>>,
     pub(super) history: ClusterHistory,
     pub(super) independent_servers: IndependentServerDetector,
     /// One for each server in the URL.
@@ -70,6 +72,7 @@ impl BackendContext {
             encoded_host: host
                 .map_or_default(|host| percent::encode_word(host.as_str()).into_owned()),
             max_ttl_ms: AtomicU32::new(0),
+            covered_ttl: Mutex::default(),
             history: ClusterHistory::default(),
             independent_servers: IndependentServerDetector::new(config.endpoint.to_string()),
             failed_dials: servers.iter().map(|_| FailedDials::default()).collect(),
@@ -97,7 +100,12 @@ impl BackendContext {
         self.max_ttl_ms.swap(max_ttl.as_millis(), Ordering::Relaxed) < max_ttl.as_millis()
     }
 
+    /// Returns the ttl that a recovery pause must cover for this policy. Without full access, the
+    /// policy is not that of the sidecars, so only what the server has recorded counts.
     pub(super) fn max_ttl_ms(&self) -> i64 {
+        if !self.config.participant.has_full_access() {
+            return 0;
+        }
         self.max_ttl_ms.load(Ordering::Relaxed).into()
     }
 

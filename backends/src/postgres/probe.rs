@@ -28,7 +28,7 @@ use tokio_postgres::{
 
 use super::{
     clock::ServerClock,
-    config::{PostgresConfig, PostgresMode, SchemaName},
+    config::{PostgresConfig, PostgresMode},
     errors::{ISOLATION_UNSAFE_MESSAGE, PostgresError},
     query::{DEFAULT_LOCK_TIMEOUT, TextRow, query},
     trust,
@@ -72,6 +72,11 @@ impl PostgresServerInfo {
     pub(super) const fn replicates_asynchronously(&self) -> bool {
         self.standby_count > 0 && !self.has_synchronous_standby
     }
+
+    /// Returns whether durable commits wait for a standby, and none is connected.
+    pub(super) const fn lacks_synchronous_standby(&self) -> bool {
+        self.standby_count == 0 && self.has_synchronous_standby
+    }
 }
 
 /// What a new connection has found out about a server that it may use.
@@ -88,7 +93,7 @@ pub(super) async fn accept_server(
     config: &PostgresConfig,
 ) -> Result<AcceptedServer, PostgresError> {
     let handshake_pid = handshake_pid(&client.cancel_token()).await?;
-    let server = parse_server_info(&query(client, &server_info_sql(&config.schema)).await?)?;
+    let server = parse_server_info(&query(client, &server_info_sql(config)).await?)?;
     let server_clock = ServerClock::new(config.clock.clone(), server.server_us);
     let is_pooled = handshake_pid != server.backend_pid;
 
@@ -110,19 +115,29 @@ pub(super) async fn accept_server(
     })
 }
 
+/// Returns the expression for whether a server is too read-only to be used. A standby always is,
+/// because it cannot read unlogged tables.
+pub(super) fn is_read_only_sql(config: &PostgresConfig) -> &'static str {
+    if config.participant.is_read_only() {
+        "pg_is_in_recovery()"
+    } else {
+        "(pg_is_in_recovery() OR current_setting('transaction_read_only') = 'on')"
+    }
+}
+
 /// Returns the query whose result [`parse_server_info`] parses.
-pub(super) fn server_info_sql(schema: &SchemaName) -> String {
+pub(super) fn server_info_sql(config: &PostgresConfig) -> String {
     format!(
         "SELECT current_setting('server_version_num')::int8, pg_backend_pid()::int8, \
                 (extract(epoch FROM clock_timestamp()) * 1000000)::int8, \
-                pg_is_in_recovery() OR current_setting('transaction_read_only') = 'on', \
-                to_regclass('{}.origin') IS NOT NULL, \
+                {}, to_regclass('{}.origin') IS NOT NULL, \
                 current_setting('fsync') = 'on', current_setting('full_page_writes') = 'on', \
                 current_setting('synchronous_standby_names') <> '', \
                 (SELECT count(*) FROM pg_stat_replication), current_setting('max_locks_per_transaction')::int8, \
                 (extract(epoch FROM pg_postmaster_start_time()) * 1000000)::int8, \
                 current_setting('transaction_isolation') IN ('repeatable read', 'serializable')",
-        schema.quoted()
+        is_read_only_sql(config),
+        config.schema.quoted()
     )
 }
 

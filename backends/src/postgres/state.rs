@@ -8,13 +8,21 @@ use pawl_lock::{
 };
 use serde::Deserialize;
 
-use super::probe::PostgresServerInfo;
+use super::{config::PostgresMode, probe::PostgresServerInfo};
+use crate::participant::pause_finding;
 
-/// The response of the SQL function `allow_ttl`.
+/// The response of the SQL function `allow_ttl`, or of the query in [`super::guest`].
 #[derive(Deserialize)]
+#[expect(clippy::struct_excessive_bools, reason = "they are independent facts")]
 pub(super) struct SchemaState {
     /// The remaining recovery pause, in milliseconds.
     pause_ms: u64,
+    /// Whether that pause has yet to begin. Only a guest's query has this.
+    #[serde(default)]
+    is_pause_pending: bool,
+    /// The longest ttl that was used today, in milliseconds. Only a guest's query has this.
+    #[serde(default)]
+    pub(super) used_ttl_ms: u64,
     /// When the tables were created, in microseconds since the Unix epoch.
     pub(super) made_us: i64,
     /// Whether an administrator has declared that no crash or promotion loses a commit.
@@ -31,24 +39,38 @@ impl SchemaState {
         self.is_lossless || self.has_withdrawal
     }
 
-    pub(super) fn findings(&self, server: &PostgresServerInfo, now: Instant) -> Vec<Finding> {
+    pub(super) const fn is_paused(&self) -> bool {
+        self.pause_ms > 0
+    }
+
+    pub(super) fn findings(
+        &self,
+        server: &PostgresServerInfo,
+        mode: PostgresMode,
+        now: Instant,
+    ) -> Vec<Finding> {
         let mut findings = Vec::new();
 
-        if self.pause_ms > 0 {
-            findings.push(Finding::recovering(
-                status_reasons::RECOVERING,
+        if self.is_paused() {
+            findings.push(pause_finding(
                 now.saturating_add(Duration::from_millis(self.pause_ms)),
+                self.is_pause_pending,
                 "postgres recovered from a crash, or was promoted or restored, and may have lost \
                  locks that have not expired yet",
             ));
         }
 
-        if self.is_standby_stalled {
-            findings.push(Finding::warning(
+        let grants_wait = mode == PostgresMode::Row || self.makes_grants_durable();
+        if self.is_standby_stalled || (grants_wait && server.lacks_synchronous_standby()) {
+            let warning = Finding::warning(
                 status_reasons::REPLICAS_UNCONFIRMED,
                 "the synchronous standby is slow or unreachable, so requests that wait for it may \
                  fail: check the standbys listed in synchronous_standby_names",
-            ));
+            );
+            findings.push(Finding {
+                fails_acquires: grants_wait,
+                ..warning
+            });
         }
 
         if self.is_lossless && server.replicates_asynchronously() {

@@ -5,6 +5,7 @@ use std::{sync::Arc, time::Duration};
 use pawl_lock::{BackendError, backend::Finding};
 
 use super::{RedisBackend, connection::ServerAddress, health};
+use crate::participant::not_checked;
 
 impl RedisBackend {
     /// Implements [`pawl_lock::Backend::check`].
@@ -48,6 +49,13 @@ impl RedisBackend {
     /// Checks that the server accepts every command that locks need. Returns findings if hints are
     /// forbidden or the server's clock is implausible.
     pub(super) async fn check_permissions(&self) -> Result<Vec<Finding>, BackendError> {
+        if !self.config.participant.has_full_access() {
+            return Ok(vec![not_checked(
+                "whether the server accepts the sidecars' writes, and whether its address leads to \
+                 independent servers",
+            )]);
+        }
+
         let connection = self.manager.connection().await?;
         let report = self.scripts.probe(&connection).await?;
         if self.confirmation.replicas > 0 {

@@ -413,7 +413,7 @@ impl Backend for RedisClusterBackend {
         .await
     }
 
-    /// Returns the findings of all nodes, with at most one finding for each reason.
+    /// Returns the findings of all nodes, with only the worst one for each reason.
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {
         self.refresh_map().await?;
         let nodes: Vec<Arc<RedisBackend>> = self.map.lock().nodes().values().cloned().collect();
@@ -426,13 +426,24 @@ impl Backend for RedisClusterBackend {
         let mut findings: Vec<Finding> = Vec::new();
         for result in server_results.into_iter().chain([Ok(permission_findings)]) {
             for finding in result? {
-                if findings.iter().all(|known| known.reason != finding.reason) {
-                    findings.push(finding);
+                let severity = |it: &Finding| (it.recovers_at, it.fails_acquires);
+                match findings.iter_mut().find(|it| it.reason == finding.reason) {
+                    Some(known) if severity(known) < severity(&finding) => *known = finding,
+                    Some(_) => {}
+                    None => findings.push(finding),
                 }
             }
         }
 
         Ok(findings)
+    }
+
+    fn covered_ttl(&self) -> Option<Duration> {
+        let map = self.map.lock();
+        map.nodes()
+            .values()
+            .filter_map(|node| node.covered_ttl())
+            .min()
     }
 
     fn set_ttls(&self, ttl: Ttl, _: Ttl) {

@@ -124,6 +124,7 @@ impl RedisConfig {
             credentials: self.credentials.clone(),
             connect_timeout: self.connect_timeout,
             kind: ServerKind::Standalone,
+            is_read_only: self.participant.is_read_only(),
         })
     }
 
@@ -152,6 +153,7 @@ impl RedisConfig {
             credentials: self.credentials.clone(),
             connect_timeout: self.connect_timeout,
             kind: ServerKind::Standalone,
+            is_read_only: self.participant.is_read_only(),
         })
     }
 }

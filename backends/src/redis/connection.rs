@@ -137,6 +137,8 @@ pub struct RedisEndpoint {
     pub connect_timeout: Duration,
     /// The kind of server that is expected at this address.
     pub kind: ServerKind,
+    /// Whether the server must refuse every script that writes.
+    pub is_read_only: bool,
 }
 
 /// A kind of server that speaks the Redis protocol.

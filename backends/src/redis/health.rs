@@ -72,7 +72,10 @@ fn replica_finding(server: &ServerInfo, config: &RedisConfig) -> Option<Finding>
         return None;
     };
 
-    Some(Finding::warning(reason, message))
+    Some(Finding {
+        fails_acquires: connected < required,
+        ..Finding::warning(reason, message)
+    })
 }
 
 /// Returns a finding if the server's clock is implausibly far in the past.

@@ -15,6 +15,7 @@
 //!   ttl. A sidecar whose holds the record has missed extends the pause.
 //! * **Renewals go on.** A hold that the server still has was never free for anybody else, unless a
 //!   former primary goes on granting. For the same reason, it may serve further leases.
+//! * **A sidecar without full access** begins no pause, and only reads the record until it acquires.
 //! * **In a Cluster**, each primary has a record: the one with the lowest number whose hash slot it
 //!   serves. A resharding can make that a number without a record, which on a node that was once
 //!   flushed looks like another flush. So such a node also gets *spare* records.
@@ -42,6 +43,7 @@ use super::{
     connection::{RedisConnection, RedisConnectionManager, ScriptInvocation},
     reply,
 };
+use crate::{Access, participant::pause_finding};
 pub(super) use memory::RecoveryMemory;
 use memory::{Epoch, EpochState};
 
@@ -55,6 +57,9 @@ const MIN_WATCH_INTERVAL: Duration = Duration::from_millis(500);
 
 /// When an acquire is retried that a script has refused, although the check has found no pause.
 const UNEXPLAINED_RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// How long the result of a check that has stored nothing serves further inspections.
+const PEEK_LIFETIME: Duration = Duration::from_secs(1);
 
 /// The number of the record on a server that is not part of a Cluster.
 const STANDALONE_RECORD: u32 = 0;
@@ -79,6 +84,9 @@ pub const RECOVERY_PAUSE_NOTE: &str = "on Redis, that takes the longest ttl in r
 /// Keeps the recovery pause of one server. Does nothing if the policy has turned the pause off.
 pub(super) struct RecoveryPause {
     is_enabled: bool,
+    access: Access,
+    /// The last check that has stored nothing.
+    last_peek: Mutex<Option<Peek>>,
     scripts: Arc<ScriptClient>,
     memory: Arc<RecoveryMemory>,
     member: Option<ClusterMember>,
@@ -99,6 +107,15 @@ pub(super) struct CheckedRecord {
     pause_end: Option<Instant>,
 }
 
+/// What a check has found that left the record as it was.
+#[derive(Clone, Copy)]
+struct Peek {
+    at: Instant,
+    pause_end: Option<Instant>,
+    is_pending: bool,
+    noted_ttl: Duration,
+}
+
 /// The reply of `scripts/check_recovery.lua`.
 struct CheckReply {
     epoch: u64,
@@ -106,6 +123,7 @@ struct CheckReply {
     noted_ttl: Duration,
     longest_ttl: Duration,
     was_flushed: bool,
+    is_pending: bool,
     server: String,
 }
 
@@ -122,6 +140,8 @@ impl RecoveryPause {
 
         Self {
             is_enabled: config.recovery_pause,
+            access: config.participant.access,
+            last_peek: Mutex::default(),
             scripts,
             memory,
             member,
@@ -132,6 +152,11 @@ impl RecoveryPause {
 
     pub(super) fn set_policy_ttl(&self, ttl: Ttl) {
         self.memory.set_policy_ttl(ttl);
+    }
+
+    /// Implements [`pawl_lock::Backend::covered_ttl`].
+    pub(super) fn covered_ttl(&self) -> Option<Duration> {
+        self.last_peek.lock().map(|peek| peek.noted_ttl)
     }
 
     /// Prepares a connection for a call with this ttl. That takes a check only if the connection is
@@ -215,8 +240,14 @@ impl RecoveryPause {
         ttl: Duration,
     ) -> Result<Duration, BackendError> {
         let known = connection.checked_record.load_full();
-        let pause_end = match known.and_then(|record| record.pause_end) {
-            Some(end) if end > self.clock.now() => Some(end),
+        let now = self.clock.now();
+        let is_recent =
+            |peek: &Peek| ttl.is_zero() && now.saturating_since(peek.at) < PEEK_LIFETIME;
+        let peek = self.last_peek.lock().filter(is_recent);
+
+        let pause_end = match (known.and_then(|record| record.pause_end), peek) {
+            (Some(end), _) if end > now => Some(end),
+            (_, Some(peek)) => peek.pause_end,
             _ => self.check(connection, ttl).await?,
         };
 
@@ -250,7 +281,8 @@ impl RecoveryPause {
                      Disabled",
                     connection.server_name()
                 );
-                Finding::recovering(status_reasons::RECOVERING, end, message)
+                let is_pending = self.last_peek.lock().is_some_and(|peek| peek.is_pending);
+                pause_finding(end, is_pending, &message)
             })),
             Err(error) if error.category() == ErrorCategory::Unsafe => Ok(Some(Finding::fatal(
                 error.reason().unwrap_or(status_reasons::AUTH_FAILED),
@@ -345,6 +377,16 @@ impl RecoveryPause {
         let now = self.clock.now();
         let pause_end =
             (!checked.pause_left.is_zero()).then(|| now.saturating_add(checked.pause_left));
+        if checked.is_pending || self.only_reads(ttl) {
+            *self.last_peek.lock() = Some(Peek {
+                at: now,
+                pause_end,
+                is_pending: checked.is_pending,
+                noted_ttl: checked.noted_ttl,
+            });
+            return Ok(pause_end);
+        }
+
         let record = CheckedRecord {
             name: self.scripts.recovery_record(number),
             epoch: self
@@ -357,7 +399,8 @@ impl RecoveryPause {
         let previous = connection.checked_record.swap(Some(Arc::new(record)));
         self.known_server.lock().clone_from(&checked.server);
 
-        if checked.was_flushed && previous.is_none_or(|it| it.epoch_id() != checked.epoch) {
+        let is_new_epoch = previous.is_none_or(|it| it.epoch_id() != checked.epoch);
+        if checked.was_flushed && is_new_epoch && self.access == Access::Full {
             self.create_spares(connection, others, &checked).await;
         }
         Ok(pause_end)
@@ -382,6 +425,15 @@ impl RecoveryPause {
         join_all(checks).await;
     }
 
+    /// Returns whether a check for this ttl leaves the record as it is.
+    fn only_reads(&self, ttl: Duration) -> bool {
+        match self.access {
+            Access::Full => false,
+            Access::Guest => ttl.is_zero(),
+            Access::ReadOnly => true,
+        }
+    }
+
     /// Starts the invocation of a check, up to the arguments that only a Cluster has.
     fn invocation(
         &self,
@@ -394,6 +446,11 @@ impl RecoveryPause {
         let holds_left = known.holds_end.saturating_since(now);
 
         let mut script = self.scripts.recovery_invocation(number);
+        script.arg(match self.access {
+            Access::Full => "full",
+            _ if self.only_reads(ttl) => "reader",
+            Access::Guest | Access::ReadOnly => "guest",
+        });
         for duration in [self.memory.policy_ttl(), ttl, NOTE_LIFETIME] {
             script.arg(duration.as_millis());
         }
@@ -427,14 +484,22 @@ impl CheckReply {
             _ => {}
         }
 
-        let [epoch, pause_left, noted_ttl, longest_ttl, flushes, server] =
-            reply::split_fields(text);
+        let [
+            epoch,
+            pause_left,
+            noted_ttl,
+            longest_ttl,
+            flushes,
+            is_pending,
+            server,
+        ] = reply::split_fields(text);
         Some(Ok(Self {
             epoch: epoch.parse().ok()?,
             pause_left: reply::parse_millis(pause_left)?,
             noted_ttl: reply::parse_millis(noted_ttl)?,
             longest_ttl: reply::parse_millis(longest_ttl)?,
             was_flushed: flushes != "0",
+            is_pending: is_pending == "1",
             server: server.to_owned(),
         }))
     }

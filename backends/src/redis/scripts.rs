@@ -10,12 +10,13 @@
 //! record of a Cluster's node. They write only in the hash slot of their lock. The check of that
 //! record has the flag to test such a read.
 
-use std::sync::LazyLock;
+use std::sync::{LazyLock, OnceLock};
 
 /// A Lua script and its SHA-1 hash.
 pub struct Script {
     source: &'static str,
     hash: String,
+    without_writes: OnceLock<Box<Self>>,
 }
 
 impl Script {
@@ -24,7 +25,21 @@ impl Script {
         Self {
             source,
             hash: redis::Script::new(source).get_hash().to_owned(),
+            without_writes: OnceLock::new(),
         }
+    }
+
+    /// Returns this script with the `no-writes` flag, under which the server refuses any write.
+    pub(super) fn without_writes(&'static self) -> &'static Self {
+        self.without_writes.get_or_init(|| {
+            let (shebang, body) = self.source.split_once('\n').unwrap_or_default();
+            let flags = if shebang.contains("allow-cross-slot-keys") {
+                "no-writes,allow-cross-slot-keys"
+            } else {
+                "no-writes"
+            };
+            Box::new(Self::new(format!("#!lua flags={flags}\n{body}").leak()))
+        })
     }
 
     /// Returns the source code, for `EVAL`.

@@ -72,7 +72,8 @@ impl RedisBackend {
     /// Without a main connection, the next dial goes where the address leads anyway.
     pub(super) async fn check_address(&self) -> Option<Finding> {
         let visits = &self.visits;
-        if visits.is_due() && self.manager.current().is_some() {
+        let may_write = self.config.participant.has_full_access();
+        if may_write && visits.is_due() && self.manager.current().is_some() {
             let deadline = Instant::now() + VISIT_TIMEOUT;
             let visit = timeout_at(deadline, self.visit()).await;
             match visit.unwrap_or_else(|_| Err(BackendError::timeout())) {

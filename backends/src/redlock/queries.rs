@@ -12,7 +12,7 @@ use super::{
     nodes::NodeSet,
     votes::{majority_holders, may_gain_majority},
 };
-use crate::redis::{health, reply::ProbeReport};
+use crate::{participant::not_checked, redis::health};
 
 /// What the nodes have reported about one key.
 #[derive(Default)]
@@ -190,6 +190,13 @@ pub(super) async fn check(nodes: &Arc<NodeSet>) -> Result<Vec<Finding>, BackendE
         });
     }
 
+    if !nodes.config.participant.has_full_access() {
+        findings.push(not_checked(
+            "whether the servers accept the sidecars' writes, and whether the sidecars have \
+             another lease.maxTtl, which sets the pause after a restart",
+        ));
+    }
+
     findings.sort_by(|one, other| (one.reason, &one.message).cmp(&(other.reason, &other.message)));
     Ok(findings)
 }
@@ -216,16 +223,21 @@ async fn check_node(
     let node = nodes.node(index);
     let connection = node.connection().await?;
     connection.refresh_server_info().await?;
-    let ProbeReport {
-        clock_millis,
-        can_publish,
-    } = nodes.scripts.probe(&connection).await?;
+    let probe = if nodes.config.participant.has_full_access() {
+        Some(nodes.scripts.probe(&connection).await?)
+    } else {
+        None
+    };
 
     let server = connection.server_info();
     let ineligibility = node.ineligibility_finding(&connection, nodes.longest_ttl.get());
 
     let mut findings: Vec<Finding> = ineligibility.into_iter().collect();
-    findings.extend(health::clock_finding(clock_millis));
+    findings.extend(
+        probe
+            .as_ref()
+            .and_then(|it| health::clock_finding(it.clock_millis)),
+    );
     if server.replicas > Some(0) || server.is_replica {
         findings.push(Finding::warning(
             status_reasons::NODE_REPLICATED,
@@ -236,7 +248,7 @@ async fn check_node(
             ),
         ));
     }
-    if !(can_publish && connection.receives_hints()) {
+    if probe.is_some_and(|it| !(it.can_publish && connection.receives_hints())) {
         findings.push(health::hints_forbidden_finding());
     }
 

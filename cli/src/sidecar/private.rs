@@ -48,6 +48,16 @@ pub(super) struct BackendUrl {
     pub(super) is_argument: bool,
 }
 
+/// What the sidecar may change at its server.
+#[derive(Clone, Copy)]
+pub(super) enum Access {
+    /// Whatever locks need.
+    Full,
+    /// Only the key of a break or a forget.
+    Guest,
+    ReadOnly,
+}
+
 /// The line that the sidecar prints once its socket accepts connections, or if it cannot start.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -77,6 +87,7 @@ impl PrivateSidecar {
     pub(super) fn start(
         backend: &BackendUrl,
         fields: &[String],
+        access: Access,
         timeout: Duration,
     ) -> Result<Self, CliError> {
         if backend.url.contains('\n') {
@@ -85,7 +96,7 @@ impl PrivateSidecar {
         }
 
         let (reader, input) = io::pipe()?;
-        let spawned = command(backend, fields).stdin(reader).spawn();
+        let spawned = command(backend, fields, access).stdin(reader).spawn();
         let mut process = spawned.map_err(|error| {
             CliError::Unavailable(format!(
                 "--backend (PAWL_BACKEND) requires {PROGRAM}, which could not be started: \
@@ -252,11 +263,16 @@ pub(super) fn proc_path(file: &OwnedFd) -> String {
     format!("/proc/{}/fd/{}", process::id(), file.as_raw_fd())
 }
 
-fn command(backend: &BackendUrl, fields: &[String]) -> Command {
+fn command(backend: &BackendUrl, fields: &[String], access: Access) -> Command {
     let mut command = Command::new(find_program());
     command
         .arg("--private")
         .args(backend.is_argument.then_some("--from-argument"))
+        .args(match access {
+            Access::Full => None,
+            Access::Guest => Some("--access=guest"),
+            Access::ReadOnly => Some("--access=read-only"),
+        })
         .args(fields.iter().map(|field| format!("--set={field}")))
         .stdout(Stdio::piped());
 

@@ -24,6 +24,10 @@ impl SidecarClient<'_> {
         loop {
             match send_request() {
                 Ok(response) => return Ok(response),
+                // Nobody can correct the settings of a private sidecar while it runs.
+                Err(error @ CliError::Misconfigured(_)) if self.private.is_some() => {
+                    return Err(error);
+                }
                 Err(error) => thread::sleep(backoff.next_delay(error)?),
             }
         }

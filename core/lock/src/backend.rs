@@ -164,6 +164,13 @@ pub trait Backend: Send + Sync + 'static {
     /// the finding is a [recovery pause](Finding::recovering).
     async fn check(&self) -> Result<Vec<Finding>, BackendError>;
 
+    /// Returns the longest ttl that a later recovery pause already covers, as of the last
+    /// inspection. A longer hold would lengthen that pause. Only a backend that must not do so, and
+    /// whose server records its ttls, returns a value.
+    fn covered_ttl(&self) -> Option<Duration> {
+        None
+    }
+
     /// Applies a change to the policy's default and maximum ttl. Existing holds and calls in flight
     /// are not affected. The default implementation does nothing, which suits backends that do not
     /// depend on these values.
@@ -462,6 +469,8 @@ pub struct Finding {
     /// Whether even the holds that the sidecar already has, such as retained ones, must serve no
     /// new lease. Only a fatal finding says so.
     pub distrusts_holds: bool,
+    /// Whether acquires fail while the finding persists, although the backend still sends them.
+    pub fails_acquires: bool,
     /// A sentence that describes the problem and how to fix it. It must not contain secrets.
     pub message: String,
     /// When the recovery pause is expected to end, if the finding reports one.
@@ -475,6 +484,7 @@ impl Finding {
             reason,
             is_fatal: false,
             distrusts_holds: false,
+            fails_acquires: false,
             message: message.into(),
             recovers_at: None,
         }

@@ -121,6 +121,14 @@ pub fn display(duration: Duration) -> impl fmt::Display {
     DurationSyntax::Lenient.display(duration)
 }
 
+/// Formats a time that somebody has to wait, rounded up to whole seconds.
+pub fn display_rounded_up(duration: Duration) -> impl fmt::Display {
+    let seconds = duration
+        .as_secs()
+        .saturating_add((duration.subsec_nanos() > 0).into());
+    display(Duration::from_secs(seconds))
+}
+
 /// Removes the first component from `text`, and returns its value.
 fn take_component(text: &mut &str, syntax: DurationSyntax) -> Result<Duration, ParseDurationError> {
     let whole = take_digits(text)?;

@@ -16,7 +16,11 @@ impl ApiState {
     ) -> Result<Rc<Policy>, ApiError> {
         let policy = match &self.dev_policies {
             Some(policies) => policies.find(&self.engine, name)?,
-            None if matches!(verb, ApiVerb::Inspect | ApiVerb::Overview | ApiVerb::Break) => {
+            None if matches!(
+                verb,
+                ApiVerb::Inspect | ApiVerb::Overview | ApiVerb::Break | ApiVerb::Status
+            ) =>
+            {
                 self.engine.find_policy_of_leases(name)?
             }
             None => self.engine.find_policy(name)?,

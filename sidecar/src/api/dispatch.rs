@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use hyper::body::Incoming;
+use pawl_backends::Access;
 
 use super::{
     ApiState, acquire, body,
@@ -13,6 +14,7 @@ use super::{
     request::Request,
     response::Response,
     route::{self, ApiVerb, Route},
+    status,
     step::NextStep,
     trace::OptionalTrace,
 };
@@ -60,6 +62,16 @@ const fn query_error(verb: ApiVerb) -> ApiError {
     })
 }
 
+/// Refuses a request that needs more access to the server than a private sidecar was given.
+fn check_access(access: Access, method: &str, verb: ApiVerb) -> Result<(), ApiError> {
+    match (access, method, verb) {
+        (Access::Full, ..)
+        | (_, "GET", _)
+        | (Access::Guest, _, ApiVerb::Break | ApiVerb::Forget) => Ok(()),
+        _ => Err(ApiError::MethodNotAllowed("GET".into())),
+    }
+}
+
 fn call_handler(
     api: &Rc<ApiState>,
     request: &Request<'_>,
@@ -79,11 +91,9 @@ fn call_handler(
 
     // These are lazy, so that each verb validates only the parts that it uses.
     let policy = || {
-        api.authorize_policy(
-            verb,
-            route.policy_or_lease_id,
-            request.headers.authorization,
-        )
+        let (name, authorization) = (route.policy_or_lease_id, request.headers.authorization);
+        let policy = api.authorize_policy(verb, name, authorization)?;
+        check_access(policy.access(), request.method, verb).map(|()| policy)
     };
     let lease = || api.authorize_lease(route.policy_or_lease_id, request.headers.authorization);
     let key = || route::decode_key(route.tail);
@@ -125,6 +135,8 @@ fn call_handler(
             lease::release(api, idempotency_key()?, lease()?, &query)
         }
         ApiVerb::WatchLease => lease::watch(api, &lease()?),
+        ApiVerb::Status => Ok(status::of_policy(api, policy()?)),
+        ApiVerb::StatusOfAll => Ok(status::of_all(api, request.headers.authorization)),
         ApiVerb::Version => Ok(NextStep::Respond(Response::json(VERSION_BODY.into()))),
     }
 }

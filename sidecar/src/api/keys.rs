@@ -51,9 +51,21 @@ pub(super) fn list(
         let page = engine.list_keys(&policy, &prefix, cursor).await;
         let page = page.map_err(explain_stale_cursor)?;
 
+        let pause = match page.next_cursor {
+            Some(_) => None,
+            None => engine.find_pause(&policy).await?,
+        };
+        let pause = pause.map(|pause| view::PauseView::new(pause, engine.clock()));
+
         let next_cursor = page.next_cursor.map(|next| seal_cursor(&list_id, next));
         let now = engine.clock().wall();
-        let body = view::render_keys(policy.name(), &page.keys, next_cursor.as_deref(), now);
+        let body = view::render_keys(
+            policy.name(),
+            &page.keys,
+            next_cursor.as_deref(),
+            pause,
+            now,
+        );
         Ok(Response {
             large_response_permit,
             ..Response::json(body)

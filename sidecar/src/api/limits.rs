@@ -97,6 +97,8 @@ impl ApiLimits {
             | ApiVerb::ListKeys
             | ApiVerb::Overview
             | ApiVerb::OverviewOfAll
+            | ApiVerb::Status
+            | ApiVerb::StatusOfAll
             | ApiVerb::Version => self.max_connections - self.reserve,
             ApiVerb::Acquire
             | ApiVerb::AcquireMultiple

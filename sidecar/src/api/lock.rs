@@ -3,7 +3,7 @@
 use std::rc::Rc;
 
 use http::StatusCode;
-use pawl_lock::{FencingToken, Key, breaks::BrokenLease};
+use pawl_lock::{FencingToken, Key, backend::BusyReason, breaks::BrokenLease};
 
 use super::{
     ApiState,
@@ -36,6 +36,10 @@ pub(super) fn inspect(api: &ApiState, policy: Rc<Policy>, key: Key) -> NextStep 
         } else {
             engine.inspect(&policy, &key).await?
         };
+        let mut pause = None;
+        if info.reason == Some(BusyReason::Recovering) {
+            pause = Some(engine.current_pause(&policy).await);
+        }
         let mut large_response_permit = None;
         let other_count = others.as_ref().map_or(0, |others| others.holders.len());
         if info.holders.len() + other_count > MAX_HOLDERS_OF_SMALL_RESPONSE {
@@ -60,6 +64,7 @@ pub(super) fn inspect(api: &ApiState, policy: Rc<Policy>, key: Key) -> NextStep 
             &info,
             waiting_sidecars,
             &last_success,
+            pause.map(|pause| view::PauseView::new(pause, engine.clock())),
             now,
         );
         Ok(Response {

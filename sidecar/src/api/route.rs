@@ -39,6 +39,10 @@ pub enum ApiVerb {
     Release,
     /// Stream the events of a lease.
     WatchLease,
+    /// Check whether a policy grants locks.
+    Status,
+    /// Check whether all policies grant locks.
+    StatusOfAll,
     /// Get the version of the sidecar.
     Version,
 }
@@ -121,7 +125,11 @@ impl<'a> Route<'a> {
             ("version", None) if policy_or_lease_id.is_none() => {
                 ("/v1/version", &[("GET", Version)])
             }
+            ("status", None) if policy_or_lease_id.is_none() => {
+                ("/v1/status", &[("GET", ApiVerb::StatusOfAll)])
+            }
             _ if policy_or_lease_id.is_none() => return None,
+            ("status", None) => ("/v1/status/{policy}", &[("GET", ApiVerb::Status)]),
             ("locks", None) => (
                 "/v1/locks/{policy}",
                 &[("GET", Overview), ("POST", AcquireMultiple)],

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use pawl_kit::clock::WallTime;
+use pawl_kit::clock::{Clock, WallTime};
 use pawl_lock::{
     BackendError, FencingToken, Instant, Key, LossReason, Occurrence, Owner, PolicyName,
     backend::BusyReason,
@@ -15,7 +15,7 @@ use serde_json::{Value, json};
 
 use super::error::loss_detail;
 use crate::engine::{
-    EngineError, HeldKey, HolderInfo, KeyGrant, KeyInfo, LeaseInfo, PolicyView, SignOfLife,
+    EngineError, HeldKey, HolderInfo, KeyGrant, KeyInfo, LeaseInfo, Pause, PolicyView, SignOfLife,
 };
 
 /// Renders a granted lease as of `now`, for a request that was received at `received_at`.
@@ -69,6 +69,27 @@ pub(super) fn render_lease(lease: &LeaseInfo, now: Instant) -> Vec<u8> {
     })
 }
 
+/// A recovery pause, as of the response.
+#[derive(Clone, Copy)]
+pub(super) struct PauseView {
+    remaining: Duration,
+    is_pending: bool,
+}
+
+impl PauseView {
+    pub(super) fn new(pause: Pause, clock: &Clock) -> Self {
+        Self {
+            remaining: pause.until.saturating_since(clock.now()),
+            is_pending: pause.is_pending,
+        }
+    }
+
+    fn put(self, json: &mut JsonWriter) {
+        json.put("retryAfterMs", millis(self.remaining));
+        json.put_some("pending", self.is_pending.then_some(true));
+    }
+}
+
 /// Renders the state of a key. The fields of the first holder are repeated at the top level.
 pub(super) fn render_key(
     policy: &PolicyName,
@@ -76,6 +97,7 @@ pub(super) fn render_key(
     info: &KeyInfo,
     waiting_sidecars: Option<u32>,
     last_success: &Result<Option<LastSuccess>, EngineError>,
+    pause: Option<PauseView>,
     now: WallTime,
 ) -> Vec<u8> {
     let put_holder = |json: &mut JsonWriter, holder: &HolderInfo| put_holder(json, holder, now);
@@ -85,6 +107,9 @@ pub(super) fn render_key(
         json.put("key", key.as_str());
         json.put("held", !info.holders.is_empty());
         json.put_some("reason", info.reason.map(BusyReason::as_str));
+        if let Some(pause) = pause {
+            pause.put(json);
+        }
         if let Some(first) = info.holders.first() {
             put_holder(json, first);
         }
@@ -108,6 +133,7 @@ pub(super) fn render_keys(
     policy: &PolicyName,
     keys: &[HeldKey],
     next_cursor: Option<&str>,
+    pause: Option<PauseView>,
     now: WallTime,
 ) -> Vec<u8> {
     let put_held_key = |json: &mut JsonWriter, held: &HeldKey| {
@@ -129,6 +155,10 @@ pub(super) fn render_keys(
         json.put("policy", policy.as_str());
         json.put_list("keys", keys, put_held_key);
         json.put_some("nextCursor", next_cursor);
+        if let Some(pause) = pause {
+            json.put("reason", BusyReason::Recovering.as_str());
+            pause.put(json);
+        }
     })
 }
 

@@ -2,7 +2,8 @@
 
 use std::path::PathBuf;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
+use pawl_backends::Access;
 use pawl_crds::{
     BackendKind, PolicyParseError,
     names::{API_VERSION, KIND},
@@ -73,6 +74,16 @@ pub(super) struct PolicySourceArgs {
     /// With --private: refuse a password in the URL, because the parent received it as an argument
     #[arg(long, requires = "private", hide = true)]
     from_argument: bool,
+    /// With --private: limit what the sidecar changes at the server
+    #[arg(long, requires = "private", hide = true)]
+    access: Option<LimitedAccess>,
+}
+
+/// The values of `--access`.
+#[derive(Clone, Copy, ValueEnum)]
+enum LimitedAccess {
+    Guest,
+    ReadOnly,
 }
 
 /// Where the sidecar's policies come from.
@@ -139,7 +150,13 @@ impl PolicySourceArgs {
                 }
 
                 if self.private {
-                    private_policy(url, &assignments).map(PolicySource::Private)
+                    let access = match self.access {
+                        None => Access::Full,
+                        Some(LimitedAccess::Guest) => Access::Guest,
+                        Some(LimitedAccess::ReadOnly) => Access::ReadOnly,
+                    };
+                    let policy = private_policy(url, &assignments)?;
+                    Ok(PolicySource::Private(policy.with_access(access)))
                 } else {
                     build_policy(url, &assignments).map(PolicySource::Backend)
                 }

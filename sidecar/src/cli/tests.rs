@@ -142,7 +142,7 @@ fn help_has_all_sections_and_a_valid_example() {
     }
 
     // Only `pawl` and the operator pass these.
-    for internal in ["--private", "--from-argument", "--copy-cli"] {
+    for internal in ["--private", "--from-argument", "--access", "--copy-cli"] {
         assert!(!help.contains(internal), "{internal} in {help}");
     }
 

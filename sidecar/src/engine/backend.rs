@@ -40,6 +40,8 @@ pub(crate) struct PolicyBackend {
     /// The keys for which the supervisor has to look for a request to break a lease.
     pub(crate) break_hints: BreakHints,
     pub(crate) health: RefCell<HealthRecord>,
+    /// When the last completed health check started. It is locked during a check.
+    pub(crate) last_check: tokio::sync::Mutex<Option<Instant>>,
     pub(crate) slots: SlotIndex,
     pub(crate) succession: Succession,
 }
@@ -82,6 +84,7 @@ impl PolicyBackend {
             mailbox: Arc::new(mailbox),
             break_hints: BreakHints::default(),
             health: RefCell::default(),
+            last_check: tokio::sync::Mutex::default(),
             slots: SlotIndex::default(),
             succession: Succession::default(),
         }

@@ -180,7 +180,7 @@ pub enum EngineError {
     },
     /// A backend call failed. If its outcome is [`pawl_lock::backend::CallOutcome::Unknown`], the
     /// engine undoes any effect of the call in the background.
-    #[error("{error}")]
+    #[error("{}{error}", error.recovers_at().map_or_default(|_| describe_pause(*retry_after)))]
     Backend {
         /// The error of the failed call.
         error: Arc<BackendError>,
@@ -295,6 +295,14 @@ fn describe_busy_key(reason: BusyReason, holder: Option<&HolderInfo>) -> String 
         BusyReason::Contended => "has several contenders, and none has a majority".into(),
         BusyReason::Recovering => "is unavailable while the backend recovers".into(),
     }
+}
+
+/// Returns the start of a message about a recovery pause of which this much is left.
+pub(super) fn describe_pause(remaining: Duration) -> String {
+    format!(
+        "locks resume in {}: ",
+        pawl_lock::duration::display_rounded_up(remaining)
+    )
 }
 
 /// The reason why the value of a request field is invalid.

@@ -3,3 +3,4 @@
 mod key;
 pub(super) mod list_keys;
 mod overview;
+pub(super) mod policy_status;

@@ -1,4 +1,5 @@
 //! The runs of jobs, and the marks that record them.
 
-pub(super) mod mark;
+mod guest;
+mod mark;
 mod once;

@@ -230,6 +230,12 @@ impl SlotTable {
         }
     }
 
+    /// Queues the current slot configuration for all slots of a backend.
+    pub(crate) fn reconfigure(&mut self, backend: &PolicyBackend) {
+        let config = backend.slot_config();
+        self.push_all(backend, || SlotEvent::Reconfigure(Arc::clone(&config)));
+    }
+
     /// Queues the release of a lease that has no holder, ahead of all other events.
     pub(crate) fn release_unclaimed(&mut self, slot: SlotId, lease: LeaseRef) {
         let release = SlotEvent::Release(lease);

@@ -2,6 +2,7 @@
 
 use std::{fmt, path::PathBuf};
 
+use pawl_backends::Access;
 use pawl_crds::LockPolicy;
 use pawl_kit::secrets::SecretFile;
 
@@ -50,6 +51,13 @@ impl InlinePolicy {
             has_password_in_url,
             ..self
         }
+    }
+
+    /// Limits what the policy's backend may change at its server.
+    #[must_use]
+    pub fn with_access(mut self, access: Access) -> Self {
+        self.settings.backend.access = access;
+        self
     }
 
     /// Returns whether the URL itself contained a password.

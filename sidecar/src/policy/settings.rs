@@ -104,6 +104,7 @@ pub fn settings(
             policy: name.clone(),
             namespace: namespace.clone(),
             scope,
+            access: pawl_backends::Access::Full,
             ttl: lease_ttl,
             max_ttl,
         },

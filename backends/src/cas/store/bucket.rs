@@ -32,6 +32,7 @@ use crate::{
     Login, Participant, Scope, ValueSource,
     cas::{CasBackend, floor::CachedFloor, store::StoreWatcher},
     connection::backoff::FingerprintSource,
+    participant::not_checked,
 };
 use client::BucketClient;
 
@@ -330,7 +331,13 @@ impl Store for BucketStore {
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {
         self.client.reload_if_changed();
         self.floor.refresh(self).await?;
-        let mut findings = self.check_preconditions().await?;
+        let mut findings = if self.client.config.participant.has_full_access() {
+            self.check_preconditions().await?
+        } else {
+            vec![not_checked(
+                "whether the server accepts the sidecars' writes, and enforces their preconditions",
+            )]
+        };
         findings.extend(self.client.server_check.finding());
         findings.extend(self.client.server_clock.finding());
         Ok(findings)

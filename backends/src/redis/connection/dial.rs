@@ -380,6 +380,8 @@ where
         initial_uptime: server.uptime,
         server_info: ArcSwap::from_pointee(server),
         receives_hints,
+        is_read_only: endpoint.is_read_only,
+        needs_ro_commands: false.into(),
         contact_period: None,
         checked_record: ArcSwapOption::empty(),
         wait_batcher: Batcher::serial(usize::MAX),

@@ -1,6 +1,13 @@
 //! An established connection, and the commands that are sent over it.
 
-use std::{collections::HashMap, sync::Arc, time::Duration};
+use std::{
+    collections::HashMap,
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use parking_lot::Mutex;
@@ -10,7 +17,7 @@ use redis::{
 };
 use tokio::{task::JoinSet, time::Instant};
 
-use super::{ScriptInvocation, ServerInfo, contact::ContactPeriod};
+use super::{ScriptInvocation, ServerInfo, contact::ContactPeriod, invocation::EvalCommands};
 use crate::{
     batcher::{self, Batcher},
     connection::manager::OpenConnection,
@@ -37,6 +44,10 @@ pub struct RedisSocket {
     pub(super) server_name: String,
     pub(super) server_info: ArcSwap<ServerInfo>,
     pub(super) receives_hints: bool,
+    /// Whether every script is declared `no-writes`.
+    pub(super) is_read_only: bool,
+    /// Whether the login was refused `EVALSHA`, as one that can only read is.
+    pub(super) needs_ro_commands: AtomicBool,
     /// The period in which the Sentinels named this server, if their silence ends its use.
     pub(super) contact_period: Option<ContactPeriod>,
     /// The server's uptime when the connection was established.
@@ -87,6 +98,45 @@ impl RedisConnection {
     /// A script is fifty times as large as a call. So of the calls that miss it together, only the
     /// first sends it, and the others repeat their `EVALSHA` behind that.
     pub async fn invoke(&self, invocation: &ScriptInvocation) -> Result<Value, BackendError> {
+        let result = if self.is_read_only {
+            Box::pin(self.send_script_read_only(invocation)).await
+        } else {
+            self.send_script(invocation).await
+        };
+        result.map_err(|error| self.handle_error(error))
+    }
+
+    /// Sends a script so that the server refuses any write in it.
+    ///
+    /// A login that can only read needs `EVALSHA_RO`, which a sidecar's own login may lack.
+    async fn send_script_read_only(
+        &self,
+        invocation: &ScriptInvocation,
+    ) -> Result<Value, RedisError> {
+        // A replica would run a script without writes even if that needs the primary's data.
+        let script = if self.server_info.load().is_replica {
+            invocation.script()
+        } else {
+            invocation.script().without_writes()
+        };
+
+        if !self.needs_ro_commands.load(Ordering::Relaxed) {
+            let result = self
+                .send_script(&invocation.for_script(script, EvalCommands::PLAIN))
+                .await;
+            if !result.as_ref().is_err_and(is_forbidden) {
+                return result;
+            }
+        }
+
+        let value = self
+            .send_script(&invocation.for_script(script, EvalCommands::READ_ONLY))
+            .await?;
+        self.needs_ro_commands.store(true, Ordering::Relaxed);
+        Ok(value)
+    }
+
+    async fn send_script(&self, invocation: &ScriptInvocation) -> Result<Value, RedisError> {
         let sent_at = Instant::now();
         let mut result = self.send(invocation.evalsha()).await;
         if is_missing(&result) && self.was_uploaded_since(invocation, sent_at) {
@@ -98,7 +148,7 @@ impl RedisConnection {
                 .insert(invocation.hash(), Instant::now());
             result = self.send(&invocation.to_eval()).await;
         }
-        result.map_err(|error| self.handle_error(error))
+        result
     }
 
     fn was_uploaded_since(&self, invocation: &ScriptInvocation, instant: Instant) -> bool {

@@ -6,9 +6,29 @@ use redis::{Cmd, RedisWrite as _};
 
 use crate::redis::scripts::Script;
 
+/// The two commands that run a script.
+#[derive(Clone, Copy)]
+pub(super) struct EvalCommands {
+    by_hash: &'static str,
+    by_source: &'static str,
+}
+
+impl EvalCommands {
+    pub(super) const PLAIN: Self = Self {
+        by_hash: "EVALSHA",
+        by_source: "EVAL",
+    };
+    /// These need only the permission to read their keys.
+    pub(super) const READ_ONLY: Self = Self {
+        by_hash: "EVALSHA_RO",
+        by_source: "EVAL_RO",
+    };
+}
+
 /// A script with its keys and arguments. All keys must be added before the first argument.
 pub struct ScriptInvocation {
     script: &'static Script,
+    commands: EvalCommands,
     key_count: usize,
     evalsha: Cmd,
 }
@@ -18,10 +38,15 @@ impl ScriptInvocation {
     pub fn new(script: &'static Script, key_count: usize) -> Self {
         // Typical keys and arguments fit this capacity, so the command is allocated only once.
         let mut evalsha = Cmd::with_capacity(8 + 2 * key_count, 128 + 128 * key_count);
-        evalsha.arg("EVALSHA").arg(script.hash()).arg(key_count);
+        let commands = EvalCommands::PLAIN;
+        evalsha
+            .arg(commands.by_hash)
+            .arg(script.hash())
+            .arg(key_count);
 
         Self {
             script,
+            commands,
             key_count,
             evalsha,
         }
@@ -31,6 +56,20 @@ impl ScriptInvocation {
     pub fn arg(&mut self, arg: impl Display) -> &mut Self {
         self.evalsha.write_arg_fmt(arg);
         self
+    }
+
+    pub(super) const fn script(&self) -> &'static Script {
+        self.script
+    }
+
+    /// Returns an invocation of `script` with the same keys and arguments.
+    pub(super) fn for_script(&self, script: &'static Script, commands: EvalCommands) -> Self {
+        Self {
+            script,
+            commands,
+            key_count: self.key_count,
+            evalsha: self.to_command(commands.by_hash, script.hash()),
+        }
     }
 
     /// Returns the hash of the script.
@@ -45,10 +84,12 @@ impl ScriptInvocation {
 
     /// Builds the `EVAL` command, for a server that has not cached the script.
     pub(super) fn to_eval(&self) -> Cmd {
+        self.to_command(self.commands.by_source, self.script.source())
+    }
+
+    fn to_command(&self, name: &str, script: &str) -> Cmd {
         let mut eval = Cmd::new();
-        eval.arg("EVAL")
-            .arg(self.script.source())
-            .arg(self.key_count);
+        eval.arg(name).arg(script).arg(self.key_count);
 
         // Copy everything after `EVALSHA`, the hash and the key count.
         for argument in self.evalsha.args_iter().skip(3) {

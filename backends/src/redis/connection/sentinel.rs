@@ -116,6 +116,7 @@ impl SentinelClient {
             credentials: credentials.clone(),
             connect_timeout,
             kind: ServerKind::Sentinel,
+            is_read_only: false,
         });
 
         Self {

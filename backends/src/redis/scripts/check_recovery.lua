@@ -18,13 +18,18 @@
 -- epoch may still last. Only a Cluster has `known_server`, the SERVER that this node last returned.
 -- After that come the names of other records in the node's hash slots.
 --
--- Returns "EPOCH PAUSE_LEFT TTL LONGEST_TTL FLUSHES SERVER". Returns "unidentified" if INFO is
--- unavailable, and "single-slot" if pause.lua would be unable to read the record.
+-- `role` is "full", "guest" or "reader". The policy of the last two is not that of the sidecars, so
+-- it only serves to estimate the pause of a missing record. They neither rotate the ttls nor begin
+-- a pause, which is then pending. A reader writes nothing at all.
+--
+-- Returns "EPOCH PAUSE_LEFT TTL LONGEST_TTL FLUSHES IS_PENDING SERVER". Returns "unidentified" if
+-- INFO is unavailable, and "single-slot" if pause.lua would be unable to read the record.
 local RECORD = KEYS[1]
-local policy_ttl, used_ttl, note_lifetime = unpack(ARGV, 2, 4)
-local known_epoch, known_ttl, holds_left, known_server = unpack(ARGV, 5, 8)
-local other_records = { unpack(ARGV, 9) }
+local role, own_ttl, used_ttl, note_lifetime = unpack(ARGV, 2, 5)
+local known_epoch, known_ttl, holds_left, known_server = unpack(ARGV, 6, 9)
+local other_records = { unpack(ARGV, 10) }
 local max = math.max
+local policy_ttl = role == 'full' and own_ttl or 0
 
 -- A few reads that fail prove nothing, because their hash slots may be leaving this node.
 local function can_read_other_slots()
@@ -75,14 +80,17 @@ local has_backlog = match(info, '\nrepl_backlog_active:1')
 local may_be_promoted = was_promoted or (has_backlog and not known_server)
 
 -- The record is missing, or another server wrote it.
-if run_id ~= stored_run_id or (was_promoted and promotion ~= stored_promotion) then
+local is_foreign = run_id ~= stored_run_id or (was_promoted and promotion ~= stored_promotion)
+local lost_ttl = 0
+if is_foreign then
   ttl = max(ttl, older_ttl, policy_ttl)
+  lost_ttl = stored and ttl or own_ttl
 
   -- An old server without a record is in its first use, unless it was flushed, or was a replica
   -- that has missed the record. The time of a flush or a promotion is unknown.
   local may_be_recent = was_promoted or (stored and may_be_promoted) or (not stored and flushes > 0)
-  local lost_until = started_at + ttl
-  if may_be_recent and known_server ~= server then lost_until = now + ttl end
+  local lost_until = started_at + lost_ttl
+  if may_be_recent and known_server ~= server then lost_until = now + lost_ttl end
 
   -- A resharding brings another node's record to a node that has lost nothing.
   local has_moved = stored and known_server and (known_server == server or lost_until <= now)
@@ -99,15 +107,20 @@ if known_epoch ~= '0' and known_epoch ~= epoch then
   pause_end = max(pause_end, epoch + known_ttl, now + holds_left)
 end
 
-if rotate_at + 0 <= now then older_ttl, ttl, rotate_at = ttl, 0, now + note_lifetime + ttl end
+if role == 'full' and rotate_at + 0 <= now then
+  older_ttl, ttl, rotate_at = ttl, 0, now + note_lifetime + ttl
+end
 ttl = max(ttl, used_ttl, policy_ttl)
 local longest_ttl = max(ttl, older_ttl)
 
 -- The limit applies after the clock has been set back.
-local pause_left = math.min(max(pause_end - now, 0), longest_ttl)
+local pause_left = math.min(max(pause_end - now, 0), max(longest_ttl, lost_ttl))
 pause_end = pause_left > 0 and now + pause_left or 0
 
 local record =
   { 'pawl1' .. additions, epoch, pause_end, run_id, promotion, ttl, older_ttl, rotate_at }
-call('SET', RECORD, table.concat(record, ' '))
-return table.concat({ epoch, pause_left, ttl, longest_ttl, flushes, server }, ' ')
+local is_pending = role ~= 'full' and is_foreign and pause_left > 0
+if role ~= 'reader' and not is_pending then call('SET', RECORD, table.concat(record, ' ')) end
+
+local reply = { epoch, pause_left, ttl, longest_ttl, flushes, is_pending and 1 or 0, server }
+return table.concat(reply, ' ')

@@ -233,6 +233,10 @@ impl BackendClient {
         self.backend.check_wall_clocks()
     }
 
+    pub(crate) fn covered_ttl(&self) -> Option<Duration> {
+        self.backend.covered_ttl()
+    }
+
     pub(crate) fn set_ttls(&self, ttl: Ttl, max_ttl: Ttl) {
         self.backend.set_ttls(ttl, max_ttl);
     }

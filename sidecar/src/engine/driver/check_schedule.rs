@@ -9,11 +9,10 @@ use std::time::Duration;
 use pawl_lock::Instant;
 use rand::RngExt;
 
+use crate::engine::checks::MIN_CHECK_TIMEOUT;
+
 /// The interval between health checks of a healthy backend.
 const CHECK_INTERVAL: Duration = Duration::from_secs(30);
-
-/// The timeout of one health check, unless the policy's ttl gives other calls more time.
-pub(super) const MIN_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The minimum time between two health checks, which is also the lower bound of both backoffs.
 pub(super) const MIN_BACKOFF: Duration = Duration::from_secs(1);

@@ -232,7 +232,7 @@ impl EngineState {
         self.new_backends.push(Rc::clone(&backend));
         self.serve_with(&backend);
 
-        self.reconfigure_slots(old);
+        self.slots.reconfigure(old);
         self.move_waiters(now, &backend);
         self.slots.queue_close_if_empty(old);
         Ok(())
@@ -345,16 +345,9 @@ impl EngineState {
                 backend.client.set_ttls(settings.ttl, settings.max_ttl);
             }
             if old.slot_config != settings.slot_config {
-                self.reconfigure_slots(&backend);
+                self.slots.reconfigure(&backend);
             }
         }
-    }
-
-    /// Sends the current slot configuration to all slots of a backend.
-    pub(crate) fn reconfigure_slots(&mut self, backend: &PolicyBackend) {
-        let config = backend.slot_config();
-        self.slots
-            .push_all(backend, || SlotEvent::Reconfigure(Arc::clone(&config)));
     }
 
     /// Revokes the leases that a withdrawn policy still has at its deadline.

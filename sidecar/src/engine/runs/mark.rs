@@ -9,6 +9,7 @@ use pawl_lock::{
     slot::SlotEvent,
 };
 
+use super::guest::ForgetPlan;
 use crate::engine::{
     AcquireOptions, Engine, EngineError, LeaseId, Policy, backend::PolicyBackend,
     calls::window::CallClass, leases::ended::LeaseEnd, options::check_keep,
@@ -108,7 +109,11 @@ impl Engine {
     ) -> Result<usize, EngineError> {
         let started = self.clock().now();
         let wait = wait.unwrap_or(policy.serving_backend()?.settings().wait);
+        let ForgetPlan::Acquire(ttl) = self.plan_forget(policy, &key).await? else {
+            return Ok(0);
+        };
         let options = AcquireOptions {
+            ttl,
             wait: Some(wait),
             // Forgetting is not a run, so the policy's `minHold` must not delay the next one.
             min_hold: Some(Duration::ZERO),

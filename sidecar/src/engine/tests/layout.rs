@@ -5,9 +5,9 @@ use std::{fs, path::Path};
 use walkdir::WalkDir;
 
 /// The order of the engine's module documentation.
-const SUBJECTS: [&str; 11] = [
-    "calls", "backend", "slots", "leases", "waiters", "inspect", "runs", "permits", "breaks",
-    "policies", "driver",
+const SUBJECTS: [&str; 12] = [
+    "calls", "backend", "slots", "leases", "waiters", "checks", "inspect", "runs", "permits",
+    "breaks", "policies", "driver",
 ];
 
 /// Returns the words of a file's imports from this crate.
@@ -26,8 +26,10 @@ fn a_subject_imports_only_earlier_ones() {
 
     for (position, subject) in SUBJECTS.into_iter().enumerate() {
         let folder = WalkDir::new(engine.join(subject)).min_depth(1).into_iter();
-        let paths = folder.map(|entry| entry.unwrap().into_path());
-        let paths = paths.chain([engine.join(format!("{subject}.rs"))]);
+        let paths = folder.flatten().map(walkdir::DirEntry::into_path);
+        let root = engine.join(format!("{subject}.rs"));
+        assert!(root.is_file(), "{subject}");
+        let paths = paths.chain([root]);
 
         for path in paths.filter(|path| path.is_file()) {
             let source = fs::read_to_string(&path).unwrap();

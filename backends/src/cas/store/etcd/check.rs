@@ -8,7 +8,9 @@ use pawl_lock::{
 use super::{
     EtcdStore,
     proto::{MemberListRequest, MemberListResponse, StatusRequest, StatusResponse},
+    restore::PAUSE_CAUSE,
 };
+use crate::participant::{not_checked, pause_finding};
 
 impl EtcdStore {
     /// Checks for a recovery pause, a full database, a single voting member and clock skew.
@@ -17,13 +19,17 @@ impl EtcdStore {
         let (_, state) = self.read_scope_state(&connection).await?;
 
         let mut findings = Vec::new();
-        if let Some(error) = self.recovery_pause_error(&state)
-            && let Some(until) = error.recovers_at()
-        {
-            findings.push(Finding::recovering(
-                status_reasons::RECOVERING,
+        if let Some(until) = self.pause_end(&state) {
+            findings.push(pause_finding(
                 until,
-                error.to_string(),
+                self.is_pause_pending(&state),
+                PAUSE_CAUSE,
+            ));
+        }
+        if !self.config.participant.has_full_access() {
+            findings.push(not_checked(
+                "whether the cluster accepts the sidecars' writes, and whether it was restored \
+                 under its old id, which only a sidecar that was connected before can tell",
             ));
         }
 

@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use parking_lot::{Mutex, MutexGuard};
 use pawl_lock::{
-    BackendError,
+    BackendError, Instant,
     backend::{CallOutcome, ErrorCategory, status_reasons},
 };
 use serde::{Deserialize, Serialize};
@@ -20,6 +20,9 @@ use super::{EtcdStore, proto::ResponseHeader, scope_state::ScopeState, session::
 /// The remaining time that is reported for a pause that outlasts its expected end. etcd expires
 /// leases only twice a second, and restarts their time after an election.
 const MIN_REMAINING_PAUSE: Duration = Duration::from_millis(500);
+
+pub(super) const PAUSE_CAUSE: &str = "etcd was restored from an older state, or replaced, and may \
+                                      have lost locks that have not expired yet";
 
 /// The last restore for which a sidecar has paused grants. It is all zeros if there was none.
 #[derive(Clone, Copy, Default, Debug, Serialize, Deserialize)]
@@ -144,8 +147,11 @@ pub(super) const fn pause_length(max_ttl: Duration) -> Duration {
 impl EtcdStore {
     /// Fails during a recovery pause, because holders that the restore forgot may still be active.
     pub(super) async fn ensure_may_grant(&self, session: &EtcdSession) -> Result<(), BackendError> {
-        if self.scope_state.lock().paused_until_ms().is_none() {
-            return Ok(());
+        {
+            let state = self.scope_state.lock();
+            if state.paused_until_ms().is_none() && !self.is_pause_pending(&state) {
+                return Ok(());
+            }
         }
 
         // The pause may have ended since the state was cached.
@@ -153,23 +159,34 @@ impl EtcdStore {
             .read_scope_state(&session.connection)
             .await
             .map_err(|error| error.with_outcome(CallOutcome::NotApplied))?;
-        self.recovery_pause_error(&state).map_or(Ok(()), Err)
+        let Some(until) = self.pause_end(&state) else {
+            return Ok(());
+        };
+        Err(BackendError::recovering(until, PAUSE_CAUSE).with_reason(status_reasons::RECOVERING))
     }
 
-    /// Returns the error for a grant in this state, if it is in a recovery pause.
-    pub(super) fn recovery_pause_error(&self, state: &ScopeState) -> Option<BackendError> {
-        let wall_ms = self.connections.dialer().server_clock.unix_millis();
-        let remaining_ms = state.paused_until_ms()?.saturating_sub(wall_ms);
-        let remaining = Duration::from_millis(u64::try_from(remaining_ms).unwrap_or(0));
-        let now = self.config.clock.now();
+    /// Returns whether there are signs of a restore, for which this sidecar may not begin the pause.
+    pub(super) fn is_pause_pending(&self, state: &ScopeState) -> bool {
+        if self.config.participant.has_full_access() {
+            return false;
+        }
 
-        let message = format!(
-            "etcd was restored from an older state, or replaced: grants are paused for up to {} \
-             s, until all earlier locks have expired",
-            pause_length(self.max_ttl()).as_secs()
-        );
-        let until = now.saturating_add(remaining.max(MIN_REMAINING_PAUSE));
-        Some(BackendError::recovering(until, message).with_reason(status_reasons::RECOVERING))
+        let observed = self.restore_detector.state();
+        observed.has_seen_sign || state.belongs_to_other_cluster(observed.cluster_id)
+    }
+
+    /// Returns the expected end of the recovery pause, if this state has one or one is pending.
+    pub(super) fn pause_end(&self, state: &ScopeState) -> Option<Instant> {
+        let remaining = if self.is_pause_pending(state) {
+            pause_length(self.max_ttl())
+        } else {
+            let wall_ms = self.connections.dialer().server_clock.unix_millis();
+            let remaining_ms = state.paused_until_ms()?.saturating_sub(wall_ms);
+            Duration::from_millis(u64::try_from(remaining_ms).unwrap_or(0))
+        };
+
+        let now = self.config.clock.now();
+        Some(now.saturating_add(remaining.max(MIN_REMAINING_PAUSE)))
     }
 }
 

@@ -15,6 +15,7 @@ use super::{
     KubernetesStore,
     errors::{ApiOperation, ROLE_BINDING_REMEDY},
 };
+use crate::participant::not_checked;
 
 /// How long the result of a permission check is cached, unless a health check fails first.
 const PERMISSION_CACHE_TTL: Duration = Duration::from_mins(10);
@@ -38,6 +39,10 @@ impl KubernetesStore {
     pub(super) async fn check_access(&self) -> Result<Vec<Finding>, BackendError> {
         let now = self.config.clock.now();
         let read_result = self.floor.refresh(self).await;
+        if !self.config.participant.has_full_access() {
+            let subject = "whether the sidecars' service account may write Leases";
+            return read_result.map(|_| vec![not_checked(subject)]);
+        }
         if read_result.is_ok()
             && let Some((checked_at, findings)) = &*self.permission_cache.lock()
             && now.saturating_since(*checked_at) < PERMISSION_CACHE_TTL

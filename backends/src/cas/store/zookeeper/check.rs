@@ -9,6 +9,7 @@ use super::{
     ZookeeperStore,
     wire::{OpReply, ZookeeperOp},
 };
+use crate::participant::not_checked;
 
 /// The node that lists the members of the ensemble. It is empty on a standalone server.
 const MEMBERS_PATH: &str = "/zookeeper/config";
@@ -44,6 +45,11 @@ pub(super) async fn check_ensemble(store: &ZookeeperStore) -> Result<Vec<Finding
         dialer.measure_clock(&session).await?;
     }
     findings.extend(dialer.server_clock.finding());
+    if !dialer.config.participant.has_full_access() {
+        findings.push(not_checked(
+            "whether the ensemble accepts the sidecars' writes, and whether its clock is right",
+        ));
+    }
     Ok(findings)
 }
 

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use pawl_kit::secrets::Fingerprint;
 use pawl_lock::{
     BackendError,
-    backend::{CallOutcome, ErrorCategory},
+    backend::{CallOutcome, ErrorCategory, status_reasons},
     record::{FloorRecord, RecordCodec as _, RecordVersion},
 };
 use tokio::time::{Instant, timeout};
@@ -120,6 +120,10 @@ impl ZookeeperDialer {
         &self,
         session: &ZookeeperSession,
     ) -> Result<(), BackendError> {
+        if self.config.participant.is_read_only() {
+            return Ok(());
+        }
+
         let touch = ZookeeperOp::SetData {
             path: format!("{}/0", self.scope_path),
             data: Vec::new(),
@@ -137,8 +141,8 @@ impl ZookeeperDialer {
         Ok(())
     }
 
-    /// Reads the scope's node. If the node or any of its shards is missing, first creates the node,
-    /// its ancestors and its shards.
+    /// Reads the scope's node. If the node or any of its shards is missing, a sidecar with full
+    /// access first creates the node, its ancestors and its shards.
     async fn init_scope(&self, session: &ZookeeperSession) -> Result<(), BackendError> {
         let scope_path = &self.scope_path;
         let connection = &session.connection;
@@ -152,7 +156,18 @@ impl ZookeeperDialer {
             &replies[0],
             Ok(OpReply::Children(shards)) if shards.len() >= SHARD_COUNT as usize
         );
-        if !has_all_shards {
+        let may_create = self.config.participant.has_full_access();
+        if !may_create && matches!(replies[0], Err(ErrorCode::NO_NODE)) {
+            let message = format!(
+                "the ZooKeeper server {} has no node {scope_path}, so no sidecar has used this \
+                 policy there: check the server, the chroot and keys.prefix",
+                connection.server
+            );
+            let error = BackendError::not_applied(ErrorCategory::Config, message);
+            return Err(error.with_reason(status_reasons::SCHEMA_MISSING));
+        }
+
+        if may_create && !has_all_shards {
             let ancestors = scope_path
                 .match_indices('/')
                 .skip(1)

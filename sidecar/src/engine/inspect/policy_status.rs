@@ -1,0 +1,157 @@
+//! Finds out whether a policy grants locks right now, and how long its recovery pause lasts.
+//!
+//! The last health check may be minutes old, because an idle backend is disconnected. So whoever
+//! needs the truth gets a new one. Checks never overlap, and concurrent requests share one.
+
+use std::rc::Rc;
+
+use pawl_backends::{Access, PAUSE_PENDING};
+use pawl_lock::{Instant, Key, PolicyName, backend::Finding};
+
+use crate::engine::{
+    Engine, EngineError, Policy,
+    backend::{PolicyBackend, health::BackendHealth},
+    calls::window::CallClass,
+    checks::check_health_since,
+};
+
+/// The key whose inspection shows a list whether the backend is in a pause.
+const PROBE_KEY: &str = "pawl";
+
+/// Whether a policy grants locks.
+#[derive(Debug)]
+pub struct PolicyStatus {
+    /// The name of the policy.
+    pub name: PolicyName,
+    /// The kind of backend and its addresses, without a password.
+    pub server: String,
+    /// Why no lock is granted, or `None` if the check has found no reason.
+    pub obstacle: Option<String>,
+    /// The recovery pause, if there is one.
+    pub pause: Option<Pause>,
+    /// The findings of the check.
+    pub findings: Vec<Finding>,
+}
+
+/// A time in which a backend grants nothing, because it may have lost locks.
+#[derive(Clone, Copy, Debug)]
+pub struct Pause {
+    /// When it is expected to end.
+    pub until: Instant,
+    /// Whether it has yet to begin, so that `until` is an estimate.
+    pub is_pending: bool,
+}
+
+impl Pause {
+    /// Returns the pause that a check has found, or the longest if it has found several.
+    fn of(health: &BackendHealth) -> Option<Self> {
+        let pauses = health.findings().iter().filter_map(|finding| {
+            Some(Self {
+                until: finding.recovers_at?,
+                is_pending: finding.reason == PAUSE_PENDING,
+            })
+        });
+        pauses.max_by_key(|pause| pause.until)
+    }
+}
+
+impl Policy {
+    /// Returns what the policy's backend may change at its server.
+    pub fn access(&self) -> Access {
+        self.settings().backend.access
+    }
+}
+
+impl Engine {
+    /// Returns the policies that have a status: those that requests can name, and those that are
+    /// being moved.
+    pub fn policies_with_status(&self) -> Vec<Rc<Policy>> {
+        let state = self.state();
+        let policies = state.policies.values();
+        let policies = policies.filter(|it| it.is_visible() || it.withdrawal_deadline().is_some());
+        policies.cloned().collect()
+    }
+
+    /// Returns whether a policy grants locks, from a health check that starts after this call. This
+    /// method is cancel safe.
+    pub async fn policy_status(&self, policy: &Policy) -> PolicyStatus {
+        if let Ok(backend) = policy.serving_backend() {
+            self.health_since(&backend, self.clock().now()).await;
+        }
+
+        // The policy may have changed meanwhile.
+        let backend = policy.serving_backend();
+        let health = backend.as_ref().map(|it| it.health.borrow().latest.clone());
+        let health = health.unwrap_or_default();
+        let is_failing = |finding: &&Finding| finding.fails_acquires;
+
+        let obstacle = match &backend {
+            _ if self.state().is_draining() => Some(EngineError::Draining.to_string()),
+            Err(error) => Some(error.to_string()),
+            Ok(_) if health.is_ready() != Some(true) => Some(health.to_string()),
+            Ok(_) => {
+                let finding = health.findings().iter().find(is_failing);
+                finding.map(|finding| finding.message.clone())
+            }
+        };
+
+        let settings = policy.settings();
+        let server = settings.backend.spec.selected();
+        PolicyStatus {
+            name: policy.name().clone(),
+            server: server.map_or_default(|server| server.to_string()),
+            obstacle,
+            pause: Pause::of(&health),
+            findings: health.findings().to_vec(),
+        }
+    }
+
+    /// Returns the pause that an inspection has just found. It ends now if a check no longer finds
+    /// it. This method is cancel safe.
+    pub async fn current_pause(&self, policy: &Policy) -> Pause {
+        let now = self.clock().now();
+        let ended = Pause {
+            until: now,
+            is_pending: false,
+        };
+        let Ok(backend) = policy.serving_backend() else {
+            return ended;
+        };
+
+        let known = Pause::of(&backend.health.borrow().latest);
+        match known {
+            Some(pause) if pause.until > now => pause,
+            _ => Pause::of(&self.health_since(&backend, now).await).unwrap_or(ended),
+        }
+    }
+
+    /// Returns the policy's pause, if it has one. A list needs this, because a backend that has
+    /// lost its locks lists none. This method is cancel safe.
+    ///
+    /// # Errors
+    /// Returns [`EngineError::Backend`], [`EngineError::PolicyRefused`] or
+    /// [`EngineError::PolicyDraining`].
+    pub async fn find_pause(&self, policy: &Policy) -> Result<Option<Pause>, EngineError> {
+        let backend = policy.serving_backend()?;
+        let key = Key::try_new(PROBE_KEY).expect("the probe's key is valid");
+        let inspection = self
+            .query(&backend.client, CallClass::Admitted)
+            .inspect(&key)
+            .await?;
+        if inspection.is_recovering {
+            return Ok(Some(self.current_pause(policy).await));
+        }
+
+        // In a Redis Cluster, another node than the key's may be paused.
+        let pause = Pause::of(&self.health_since(&backend, Instant::default()).await);
+        Ok(pause.filter(|pause| pause.until > self.clock().now()))
+    }
+
+    /// Returns the result of a health check that has started at `since` or later.
+    async fn health_since(&self, backend: &Rc<PolicyBackend>, since: Instant) -> BackendHealth {
+        // The check connects, so the supervisor has to disconnect again later.
+        backend.client.usage.record();
+        check_health_since(self, backend, since).await;
+        backend.health.borrow().latest.clone()
+    }
+}
