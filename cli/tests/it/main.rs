@@ -22,4 +22,5 @@ mod refusals;
 mod run;
 mod show;
 mod standby;
+mod status;
 mod steps;

@@ -35,6 +35,7 @@ mod hardened;
 mod lists;
 mod minio;
 mod nemesis;
+mod on_call;
 mod proxy;
 mod races;
 mod recordings;

@@ -13,6 +13,7 @@ mod learner;
 mod lists;
 mod logins;
 mod nemesis;
+mod on_call;
 mod race;
 mod recordings;
 mod records;

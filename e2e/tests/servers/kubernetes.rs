@@ -8,6 +8,7 @@ mod lists;
 mod load;
 mod nemesis;
 mod objects;
+mod on_call;
 mod permissions;
 mod recordings;
 mod restarts;

@@ -23,6 +23,7 @@ mod maintenance;
 mod manual_install;
 mod marks;
 mod nemesis;
+mod on_call;
 mod pause_start;
 mod polls;
 mod publications;

@@ -19,6 +19,7 @@ mod marks;
 mod memory;
 mod moved_url;
 mod nemesis;
+pub(crate) mod on_call;
 mod queue_entries;
 mod race;
 pub(crate) mod recordings;

@@ -35,6 +35,7 @@ mod logins;
 mod maintenance;
 mod marks;
 mod nemesis;
+mod on_call;
 mod quorum;
 mod race;
 mod recordings;

@@ -16,6 +16,7 @@ pub(crate) mod lists;
 pub(crate) mod maintenance;
 pub(crate) mod marks;
 pub(crate) mod nemesis;
+pub(crate) mod on_call;
 pub(crate) mod permits;
 pub(crate) mod private_sidecars;
 pub(crate) mod race;

@@ -9,6 +9,7 @@ mod leases;
 mod lists;
 mod members;
 mod nemesis;
+mod on_call;
 mod race;
 mod recordings;
 mod renewals;

@@ -1,0 +1,179 @@
+//! What `pawl` shows and changes with `--backend`, and `pawl status` in a failover.
+
+use std::time::Duration;
+
+use pawl_backends::postgres::SCHEMA_REVISION;
+use pawl_e2e::server::{
+    pgbouncer::PgBouncer,
+    postgres::{PostgresOptions, PostgresServer, multi_host_url},
+};
+use pawl_fixtures::{cli::EXIT_UNAVAILABLE, wait::wait_for};
+
+use super::fixture::{declare_lossless, start_synchronous_pair, wait_for_sessions};
+use crate::scenarios::{
+    on_call::{IDLE_REPAIRS, LOOKS, Terminal, at},
+    recordings::RecordedServer as _,
+};
+
+const EPOCH: &str = "SELECT * FROM pawl.epochs";
+
+fn terminal_of(user: &str, url: &str) -> Terminal {
+    Terminal::new(url.replace("://", &format!("://{user}@")))
+}
+
+fn start() -> (PostgresServer, Terminal) {
+    let server = PostgresServer::start(PostgresOptions::default());
+    let terminal = terminal_of("postgres", &server.url());
+    (server, terminal)
+}
+
+/// Creates the login `oncall` as the docs describe it, and makes its transactions read-only too.
+fn create_reader(server: &PostgresServer) {
+    server
+        .sql("CREATE ROLE oncall LOGIN; ALTER ROLE oncall SET default_transaction_read_only = on");
+    let docs = include_str!("../../../../docs/postgres-administration.md");
+    for grant in docs.lines().filter(|line| line.ends_with("TO \"oncall\";")) {
+        server.sql(grant);
+    }
+}
+
+mod essential {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_look_writes_nothing_and_needs_only_a_login_that_reads() {
+        let (server, terminal) = start();
+        for command in LOOKS.into_iter().chain(IDLE_REPAIRS) {
+            terminal
+                .pawl(command)
+                .assert_exit_with(EXIT_UNAVAILABLE, "is not installed in this database");
+        }
+        assert_eq!(server.sql("SELECT to_regnamespace('pawl') IS NULL"), ["t"]);
+
+        terminal.leave_mark_and_hold("30s");
+        terminal
+            .assert_changes_nothing(async || server.dump().await)
+            .await;
+
+        create_reader(&server);
+        terminal_of("oncall", &server.url()).assert_sees_mark_and_hold();
+    }
+
+    /// The default policy has a longer ttl and a longer maximum than the application's.
+    #[tokio::test]
+    async fn a_failover_keeps_its_pause_of_47_s_and_every_command_reports_it() {
+        let (primary, terminal) = start();
+        terminal.leave_mark_and_hold("2s");
+        let epoch = primary.sql(EPOCH);
+        terminal.assert_forgets();
+        assert_eq!(primary.sql(EPOCH), epoch);
+
+        let standby = primary.start_lagging_standby();
+        let terminal = Terminal::new(multi_host_url([primary.port(), standby.port()]));
+        primary.stop();
+        standby.promote();
+
+        let before = standby.dump().await;
+        let pending = terminal.assert_reports_pause("", true);
+        assert_eq!(standby.dump().await, before);
+
+        let sidecar = terminal.start_sidecar("2s");
+        let running = terminal.assert_reports_pause(&at(&sidecar), false);
+        let read = terminal.assert_reports_pause("", false);
+        assert!(pending <= Duration::from_secs(47), "{pending:?}");
+        assert!(
+            pending >= running && running >= read,
+            "{pending:?}, {running:?}, {read:?}"
+        );
+
+        terminal
+            .pawl(&format!("run{} k true", at(&sidecar)))
+            .wait_for_output("locks resume in ");
+        standby.end_recovery_pause();
+        terminal
+            .pawl(&format!("status{}", at(&sidecar)))
+            .assert_exit_with(0, "grants locks: yes\n");
+    }
+}
+
+#[tokio::test]
+async fn a_look_works_through_a_pooler() {
+    let (server, terminal) = start();
+    terminal.leave_mark_and_hold("30s");
+    let pooler = PgBouncer::start(&server, "transaction", 2);
+
+    let pooled = terminal_of("postgres", &format!("{}?mode=Row", pooler.url()));
+    pooled
+        .assert_changes_nothing(async || server.dump().await)
+        .await;
+    pooled.assert_sees_mark_and_hold();
+
+    // No setting has stayed with the pool's sessions.
+    pooled.assert_forgets();
+}
+
+#[tokio::test]
+async fn a_look_at_a_lossless_schema_after_a_crash_shows_its_holds_and_no_pause() {
+    let (server, terminal) = start();
+    declare_lossless(&server);
+    terminal.leave_mark_and_hold("5m");
+    server.crash_and_restart();
+
+    terminal
+        .assert_changes_nothing(async || server.dump().await)
+        .await;
+    terminal.assert_sees_mark_and_hold();
+}
+
+#[tokio::test]
+async fn an_older_schema_is_not_upgraded() {
+    let (server, terminal) = start();
+    terminal.leave_mark_and_hold("2s");
+    let older = SCHEMA_REVISION - 1;
+    server.sql(&format!(
+        "CREATE OR REPLACE FUNCTION pawl.revision() RETURNS integer LANGUAGE sql AS 'SELECT {older}'"
+    ));
+
+    for command in LOOKS.into_iter().chain(IDLE_REPAIRS) {
+        terminal
+            .pawl(command)
+            .assert_exit_with(EXIT_UNAVAILABLE, "upgrade one sidecar first");
+    }
+    assert_eq!(server.sql("SELECT pawl.revision()"), [older.to_string()]);
+}
+
+#[tokio::test]
+async fn the_status_fails_while_grants_would_wait_for_a_missing_standby() {
+    let [primary, standby] = start_synchronous_pair();
+    let terminal = terminal_of("postgres", &format!("{}?mode=Row", primary.url()));
+    let sidecar = terminal.start_sidecar("10s");
+    let status = || terminal.pawl(&format!("status{}", at(&sidecar)));
+    status().assert_exit(0);
+
+    standby.stop();
+    wait_for("the primary to miss its standby")
+        .block_until(|| primary.select_number("SELECT count(*) FROM pg_stat_replication") == 0);
+    status().assert_exit_with(EXIT_UNAVAILABLE, "error (ReplicasUnconfirmed)");
+}
+
+#[tokio::test]
+#[ignore = "waits for a minute"]
+async fn the_status_of_a_disconnected_sidecar_shows_an_outage_and_a_failover() {
+    let (primary, terminal) = start();
+    terminal.leave_mark_and_hold("2s");
+    let standby = primary.start_lagging_standby();
+    let terminal = Terminal::new(multi_host_url([primary.port(), standby.port()]));
+    let [one, other] = [(); 2].map(|()| terminal.start_sidecar("2s"));
+
+    tokio::time::sleep(Duration::from_secs(65)).await;
+    wait_for_sessions(&primary, 0).await;
+    primary.stop();
+    terminal
+        .pawl(&format!("status{}", at(&one)))
+        .assert_exit_with(EXIT_UNAVAILABLE, "no reachable server accepts writes");
+
+    standby.promote();
+    terminal
+        .pawl(&format!("status{}", at(&other)))
+        .assert_exit_with(EXIT_UNAVAILABLE, "pause: locks resume in ");
+}
