@@ -13,7 +13,7 @@ fn the_status_succeeds_only_while_a_sidecar_grants_locks() {
     let _sidecar = fixture.start_listening_sidecar(&[]);
     assert_eq!(
         fixture.pawl("status").assert_exit(0),
-        "policy p\n  server: memory\n  grants locks: yes\n"
+        "policy p\n  server: the sidecar's memory\n  grants locks: yes\n"
     );
     let status: Value = fixture
         .pawl("status -j --policy p")
@@ -22,7 +22,7 @@ fn the_status_succeeds_only_while_a_sidecar_grants_locks() {
         .unwrap();
     assert_eq!(
         status["policies"],
-        json!([{"policy": "p", "server": "memory", "grants": true, "findings": []}])
+        json!([{"policy": "p", "server": "the sidecar's memory", "grants": true, "findings": []}])
     );
     fixture
         .pawl("status --policy other")
