@@ -7,14 +7,9 @@ use std::{
     time::Duration,
 };
 
-use self::{
-    address::SidecarAddress,
-    private::Access,
-    selection::{OuterSidecar, SelectedSidecar},
-};
 pub(crate) use self::{
+    access::SidecarAccess,
     address::connect_unix,
-    handover::SidecarHandover,
     options::{SidecarOptions, unless_empty, variable},
     paths::{encode_key, semaphore_keys},
     private::PrivateSidecar,
@@ -22,10 +17,15 @@ pub(crate) use self::{
     retry::RetryBackoff,
     selection::BACKEND_VARIABLE,
 };
+use self::{
+    address::SidecarAddress,
+    private::Access,
+    selection::{OuterSidecar, SelectedSidecar},
+};
 use crate::{error::CliError, print_stderr};
 
+mod access;
 mod address;
-mod handover;
 mod options;
 mod paths;
 mod private;

@@ -14,8 +14,8 @@ use pawl_lock::{BackendError, HoldId, Instant, Ttl, name::percent};
 use tokio::sync::watch;
 
 use super::{
-    config::PostgresConfig, errors::PostgresError, history::ClusterHistory, own_holds::OwnHolds,
-    shutdown::FailedDials,
+    config::PostgresConfig, errors::PostgresError, own_holds::OwnHolds, shutdown::FailedDials,
+    timelines::KnownTimelines,
 };
 use crate::{
     connection::response_timeout::ResponseTimeout, independent_servers::IndependentServerDetector,
@@ -39,7 +39,7 @@ pub(super) struct BackendContext {
     max_ttl_ms: AtomicU32,
     /// The longest ttl that the epoch has recorded, as a sidecar without full access last read it.
     pub(super) covered_ttl: Mutex<Option<Duration>>,
-    pub(super) history: ClusterHistory,
+    pub(super) timelines: KnownTimelines,
     pub(super) independent_servers: IndependentServerDetector,
     /// One for each server in the URL.
     pub(super) failed_dials: Vec<FailedDials>,
@@ -73,7 +73,7 @@ impl BackendContext {
                 .map_or_default(|host| percent::encode_word(host.as_str()).into_owned()),
             max_ttl_ms: AtomicU32::new(0),
             covered_ttl: Mutex::default(),
-            history: ClusterHistory::default(),
+            timelines: KnownTimelines::default(),
             independent_servers: IndependentServerDetector::new(config.endpoint.to_string()),
             failed_dials: servers.iter().map(|_| FailedDials::default()).collect(),
             has_used_schema: AtomicBool::new(false),

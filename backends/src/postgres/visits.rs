@@ -11,18 +11,19 @@ use tokio::time::Instant;
 use super::{
     connections::Connections,
     context::BackendContext,
-    history::{ClusterHistory, ClusterMember},
+    timelines::{ClusterMember, KnownTimelines},
 };
 use crate::independent_servers::Visit;
 
 /// Records which primary the new connections to `members` have reached, if any.
 pub(super) fn record(
     context: &BackendContext,
-    history: &ClusterHistory,
+    timelines: &KnownTimelines,
     members: &[ClusterMember],
     connections: &Connections,
 ) {
-    let is_primary = |member: &&ClusterMember| member.is_writable && !history.is_replaced(**member);
+    let is_primary =
+        |member: &&ClusterMember| member.is_writable && !timelines.is_replaced(**member);
     let Some(primary) = members.iter().find(is_primary) else {
         return;
     };

@@ -13,9 +13,9 @@ const POLICY_PROPAGATION_DELAY: Duration = Duration::from_mins(5);
 ///
 /// A reduction takes effect with a delay, because a node that restarts may forget a lease of the
 /// previous policy. A lease that is renewed for longer than that delay is not covered.
-pub(super) struct LongestTtl(Mutex<TtlHistory>);
+pub(super) struct LongestTtl(Mutex<RecentTtls>);
 
-struct TtlHistory {
+struct RecentTtls {
     current: Ttl,
     /// An earlier, longer value, and the time until which leases may still use it.
     previous: Option<(Ttl, Instant)>,
@@ -23,7 +23,7 @@ struct TtlHistory {
 
 impl LongestTtl {
     pub(super) const fn new(max_ttl: Ttl) -> Self {
-        Self(Mutex::new(TtlHistory {
+        Self(Mutex::new(RecentTtls {
             current: max_ttl,
             previous: None,
         }))
@@ -40,7 +40,7 @@ impl LongestTtl {
     }
 }
 
-impl TtlHistory {
+impl RecentTtls {
     fn set(&mut self, max_ttl: Ttl, now: Instant) {
         let longest = self.get(now);
         self.current = max_ttl;
@@ -69,7 +69,7 @@ mod tests {
     fn reduction_takes_effect_after_older_leases_expire() {
         let ttl = |seconds| Ttl::try_new(Duration::from_secs(seconds)).unwrap();
         let start = Instant::now();
-        let mut longest = TtlHistory {
+        let mut longest = RecentTtls {
             current: ttl(600),
             previous: None,
         };

@@ -56,7 +56,7 @@ pub struct SentinelClient {
     /// The primary's name in the Sentinels' configuration.
     name: String,
     nodes: Vec<RedisEndpoint>,
-    history: Mutex<EpochHistory>,
+    epochs: Mutex<KnownEpochs>,
     /// `None` if the primary is used however many Sentinels are silent.
     contact: Option<Mutex<SentinelContact>>,
     clock: Clock,
@@ -64,7 +64,7 @@ pub struct SentinelClient {
 
 /// What earlier look-ups have found.
 #[derive(Default)]
-struct EpochHistory {
+struct KnownEpochs {
     /// The configuration epoch of the last accepted response.
     last_epoch: u64,
     /// Since when every look-up has reached a majority, and found only older epochs.
@@ -122,7 +122,7 @@ impl SentinelClient {
         Self {
             name,
             nodes: nodes.collect(),
-            history: Mutex::default(),
+            epochs: Mutex::default(),
             contact,
             clock: Clock::system(),
         }
@@ -191,7 +191,7 @@ impl SentinelClient {
         } = self.query_all(query_timeout).await;
 
         let chosen = self
-            .history
+            .epochs
             .lock()
             .choose_primary(&reports, self.nodes.len(), Instant::now());
         let contact_period = match &self.contact {
@@ -424,7 +424,7 @@ async fn ping(connection: &RedisSocket) -> Result<Value, RedisBackendError> {
     response.map_err(|error| RedisBackendError::from_call(&error))
 }
 
-impl EpochHistory {
+impl KnownEpochs {
     /// Picks the report with the newest epoch. An older epoch than the last one needs a majority of
     /// the `sentinel_count` Sentinels for [`RESET_DELAY`]. Even a response from all of them proves
     /// no reset, because one address may lead to several Sentinels.
@@ -476,13 +476,13 @@ mod tests {
         sentinel_count: usize,
         last_epoch: u64,
     ) -> Option<String> {
-        let mut history = EpochHistory {
+        let mut epochs = KnownEpochs {
             last_epoch,
             older_since: None,
         };
         let start = Instant::now();
-        history.choose_primary(reports, sentinel_count, start);
-        history
+        epochs.choose_primary(reports, sentinel_count, start);
+        epochs
             .choose_primary(reports, sentinel_count, start + RESET_DELAY)
             .map(|primary| primary.address.name())
     }
@@ -520,13 +520,13 @@ mod tests {
     fn lagging_sentinels_are_not_taken_for_a_reset() {
         let leader = [primary("new", 4)];
         let lagging = [primary("old", 3), primary("old", 3)];
-        let mut history = EpochHistory::default();
+        let mut epochs = KnownEpochs::default();
         let start = Instant::now();
 
         for now in [start, start + RESET_DELAY] {
-            assert!(history.choose_primary(&leader, 3, now).is_some());
-            assert!(history.choose_primary(&lagging, 3, now).is_none());
-            assert!(history.choose_primary(&lagging[..1], 1, now).is_none());
+            assert!(epochs.choose_primary(&leader, 3, now).is_some());
+            assert!(epochs.choose_primary(&lagging, 3, now).is_none());
+            assert!(epochs.choose_primary(&lagging[..1], 1, now).is_none());
         }
     }
 

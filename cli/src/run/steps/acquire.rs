@@ -43,7 +43,7 @@ use crate::{
         options::{self, CommandOptions, LockOptions},
         time_limit, with_lease,
     },
-    sidecar::{SidecarHandover, SidecarOptions},
+    sidecar::{SidecarAccess, SidecarOptions},
 };
 
 /// The lowest file descriptor that is not a standard stream.
@@ -171,7 +171,7 @@ pub(in crate::run) fn run_holder(args: impl Iterator<Item = OsString>) -> Result
     let code = with_lease(&options, |sidecar, grant, signals| {
         let caller = caller.take().expect("no error below causes a second term");
         let ticket = StepTicket {
-            sidecar: SidecarHandover::new(sidecar)?,
+            sidecar: SidecarAccess::new(sidecar)?,
             payload: grant.payload.clone(),
             lease: grant.lease.clone(),
             is_exclusive: !options.lock.shared && options.lock.permits.is_none(),

@@ -19,7 +19,7 @@ use crate::{
         nesting,
         time_limit::StopSchedule,
     },
-    sidecar::{RESPONSE_TIMEOUT, SidecarHandover},
+    sidecar::{RESPONSE_TIMEOUT, SidecarAccess},
 };
 
 /// `is_nested` says whether a step of the same lease has started the client.
@@ -53,7 +53,7 @@ pub(super) enum Response {
 /// What a step learns of the lease.
 #[derive(Clone, Serialize, Deserialize)]
 pub(super) struct StepTicket {
-    pub(super) sidecar: SidecarHandover,
+    pub(super) sidecar: SidecarAccess,
     pub(super) payload: GrantedPayload,
     pub(super) lease: HeldLease,
     pub(super) is_exclusive: bool,

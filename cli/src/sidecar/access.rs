@@ -12,7 +12,7 @@ use crate::error::CliError;
 
 /// What another process of this user needs to reach a sidecar.
 #[derive(Clone, Serialize, Deserialize)]
-pub(crate) struct SidecarHandover {
+pub(crate) struct SidecarAccess {
     url: String,
     pub(crate) options: SidecarOptions,
     /// The values of `--set`, which `options` does not serialize.
@@ -22,7 +22,7 @@ pub(crate) struct SidecarHandover {
     variables_digest: u64,
 }
 
-impl SidecarHandover {
+impl SidecarAccess {
     pub(crate) fn new(sidecar: &SidecarClient<'_>) -> io::Result<Self> {
         // A private sidecar's stable URL would end with this process.
         let url = sidecar

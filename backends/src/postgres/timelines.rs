@@ -27,9 +27,9 @@ struct KnownCluster {
 
 /// What this sidecar has learned about the cluster since it opened the policy's backend.
 #[derive(Default)]
-pub(super) struct ClusterHistory(Mutex<Option<KnownCluster>>);
+pub(super) struct KnownTimelines(Mutex<Option<KnownCluster>>);
 
-impl ClusterHistory {
+impl KnownTimelines {
     /// Returns the index of the primary in `members`, and remembers the newest timeline that they
     /// report.
     pub(super) fn find_primary(&self, members: &[ClusterMember]) -> Result<usize, ClusterError> {
