@@ -514,8 +514,12 @@ impl<S: Store> Backend for CasBackend<S> {
         self.change_record_mark(request).await
     }
 
-    async fn read_breaks(&self, key: &Key) -> Result<Vec<BreakableHold>, BackendError> {
-        self.read_record_breaks(key).await
+    async fn read_breaks(
+        &self,
+        key: &Key,
+        lock_delay: Duration,
+    ) -> Result<Vec<BreakableHold>, BackendError> {
+        self.read_record_breaks(key, lock_delay).await
     }
 
     async fn write_break(&self, write: &BreakWrite) -> Result<(), BackendError> {

@@ -498,7 +498,11 @@ impl Backend for RedisBackend {
         Ok(call.await?.response)
     }
 
-    async fn read_breaks(&self, key: &Key) -> Result<Vec<BreakableHold>, BackendError> {
+    async fn read_breaks(
+        &self,
+        key: &Key,
+        _lock_delay: Duration,
+    ) -> Result<Vec<BreakableHold>, BackendError> {
         self.read_break_notes(key).await
     }
 

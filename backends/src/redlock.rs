@@ -30,7 +30,7 @@
 //!
 //! [`QueueOrder::Fifo`]: pawl_lock::lease::QueueOrder::Fifo
 
-use std::{pin::Pin, sync::Arc};
+use std::{pin::Pin, sync::Arc, time::Duration};
 
 use async_trait::async_trait;
 use futures::future::{join, join_all};
@@ -56,9 +56,10 @@ use super::{
     sink::{EventSink, EventSubscription},
 };
 use attempt::run_attempt;
-pub use config::{InvalidNodesError, RedlockConfig};
 use node::QuorumNode;
 use nodes::NodeSet;
+
+pub use config::{InvalidNodesError, RedlockConfig};
 
 mod attempt;
 mod breaks;
@@ -213,7 +214,11 @@ impl Backend for RedlockBackend {
         marks::change(&self.nodes, request).await
     }
 
-    async fn read_breaks(&self, key: &Key) -> Result<Vec<BreakableHold>, BackendError> {
+    async fn read_breaks(
+        &self,
+        key: &Key,
+        _lock_delay: Duration,
+    ) -> Result<Vec<BreakableHold>, BackendError> {
         self.nodes.ensure_connected().await;
         breaks::read(&self.nodes, key).await
     }

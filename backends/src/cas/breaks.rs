@@ -1,5 +1,7 @@
 //! Reads and writes [break notes](pawl_lock::breaks), which are part of the holds' claims.
 
+use std::time::Duration;
+
 use pawl_lock::{
     BackendError, Key,
     breaks::{BreakWrite, BreakableHold},
@@ -12,11 +14,12 @@ impl<S: Store> CasBackend<S> {
     pub(super) async fn read_record_breaks(
         &self,
         key: &Key,
+        lock_delay: Duration,
     ) -> Result<Vec<BreakableHold>, BackendError> {
         self.store.admit().await?;
 
         let (holds, _revision) = self
-            .update_record(key, |update| Ok(update.read_breaks()))
+            .update_record(key, |update| Ok(update.read_breaks(lock_delay)))
             .await?;
         Ok(holds)
     }

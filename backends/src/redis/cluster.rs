@@ -401,9 +401,15 @@ impl Backend for RedisClusterBackend {
         .await
     }
 
-    async fn read_breaks(&self, key: &Key) -> Result<Vec<BreakableHold>, BackendError> {
-        self.call_owner(key, move |node| async move { node.read_breaks(key).await })
-            .await
+    async fn read_breaks(
+        &self,
+        key: &Key,
+        lock_delay: Duration,
+    ) -> Result<Vec<BreakableHold>, BackendError> {
+        self.call_owner(key, move |node| async move {
+            node.read_breaks(key, lock_delay).await
+        })
+        .await
     }
 
     async fn write_break(&self, write: &BreakWrite) -> Result<(), BackendError> {

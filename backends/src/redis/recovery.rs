@@ -257,7 +257,8 @@ impl RecoveryPause {
     /// Returns whether the last check on a connection has found a pause that still lasts.
     pub(super) fn is_known_to_last(&self, connection: &RedisConnection) -> bool {
         let known = connection.checked_record.load_full();
-        known.and_then(|record| record.pause_end) > Some(self.clock.now())
+        let peeked = self.last_peek.lock().and_then(|peek| peek.pause_end);
+        known.and_then(|record| record.pause_end).max(peeked) > Some(self.clock.now())
     }
 
     /// Records that a call which has just completed may have granted or extended a hold.

@@ -66,7 +66,7 @@ struct Announcement {
     version: String,
     url: String,
     location: String,
-    has_password: Option<bool>,
+    has_password: bool,
 }
 
 /// A running private sidecar. Dropping this drains it and waits for its exit, because the keys that
@@ -186,7 +186,7 @@ impl PrivateSidecar {
 
     /// Returns whether the backend's URL contains a password. Only the sidecar parses that URL.
     pub(super) fn has_password(&self) -> bool {
-        self.announcement.has_password.unwrap_or(true)
+        self.announcement.has_password
     }
 
     /// Returns the pipe that keeps the sidecar alive for as long as any process has it.

@@ -137,8 +137,13 @@ pub trait Backend: Send + Sync + 'static {
     /// Returns the key's holds with their [break notes](crate::breaks).
     ///
     /// If the server does not expire holds itself, this removes those that have expired, as an
-    /// acquire would. Otherwise every new process would have to wait for their ttl again.
-    async fn read_breaks(&self, key: &Key) -> Result<Vec<BreakableHold>, BackendError>;
+    /// acquire with `lock_delay` would, or after their own lock delay if that is longer.
+    /// Otherwise every new process would have to wait for their ttl again.
+    async fn read_breaks(
+        &self,
+        key: &Key,
+        lock_delay: Duration,
+    ) -> Result<Vec<BreakableHold>, BackendError>;
 
     /// Replaces the note of a hold. Does nothing if the hold has ended, or if its note has the same
     /// revision or a later one. The write neither extends nor shortens the hold.

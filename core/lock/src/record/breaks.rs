@@ -1,5 +1,7 @@
 //! Reads and writes the [break notes](crate::breaks) of a record's holds.
 
+use std::time::Duration;
+
 use super::{Claim, RecordUpdate};
 use crate::breaks::{BreakNote, BreakWrite, BreakableHold};
 
@@ -17,12 +19,12 @@ impl Claim {
 
 impl RecordUpdate<'_> {
     /// Applies [`crate::Backend::read_breaks`] to the record.
-    pub fn read_breaks(&mut self) -> Vec<BreakableHold> {
-        self.remove_expired();
+    pub fn read_breaks(&mut self, lock_delay: Duration) -> Vec<BreakableHold> {
+        self.remove_expired_after(lock_delay);
 
         let context = self.context;
         let describe = |hold: &Claim| {
-            let reopens_at = context.reopens_at(hold, hold.lock_delay);
+            let reopens_at = context.reopens_at(hold, hold.lock_delay.max(lock_delay));
             let ends_at = reopens_at.unwrap_or_else(|| context.expires_at(hold));
             let has_lease = hold.min_hold_until_ms.is_none() && reopens_at.is_none();
             Some(BreakableHold {

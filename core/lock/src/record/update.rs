@@ -390,17 +390,25 @@ impl<'a> RecordUpdate<'a> {
     /// longer than a hold, and a sweep deletes them by their age.
     pub fn remove_expired(&mut self) -> Option<Instant> {
         let context = self.context;
-        self.query_heartbeats(|_| true);
-        self.remove_claims(|claim| {
-            let end = context.reopens_at(claim, claim.lock_delay);
-            end.is_some_and(|end| end <= context.now)
-        });
+        self.remove_expired_after(Duration::ZERO);
 
         let next_step = |claim: &Claim| {
             let delay_end = context.reopens_at(claim, claim.lock_delay);
             delay_end.unwrap_or_else(|| context.expires_at(claim))
         };
         self.record.holds().map(next_step).max()
+    }
+
+    /// Like [`Self::remove_expired`], with a lock delay of at least `min_lock_delay`.
+    pub(super) fn remove_expired_after(&mut self, min_lock_delay: Duration) {
+        let context = self.context;
+        self.query_heartbeats(|_| true);
+        self.remove_claims(|claim| {
+            let lock_delay = claim.lock_delay.max(min_lock_delay);
+            context
+                .reopens_at(claim, lock_delay)
+                .is_some_and(|end| end <= context.now)
+        });
     }
 
     /// Queues the reads of the holds' heartbeats that are due, but stops none of them.

@@ -33,7 +33,11 @@ fn response(request: &BreakNote) -> BreakNote {
 }
 
 async fn read(sidecar: &BackendHandle, key: &Key) -> Vec<BreakableHold> {
-    expect_response("a read of the notes", sidecar.backend.read_breaks(key)).await
+    expect_response(
+        "a read of the notes",
+        sidecar.backend.read_breaks(key, Duration::ZERO),
+    )
+    .await
 }
 
 async fn write(sidecar: &BackendHandle, hold: &AcquireRequest, note: &BreakNote) {

@@ -160,8 +160,8 @@ pub(crate) async fn a_break_frees_the_key_of_a_dead_holder_for_new_processes(bac
     drop(start_two_sidecars(backend).await);
     let fixture = CliFixture::new(MEMORY_BACKEND);
     let variables = environment(backend).await;
-    let mut spec = spec(backend);
-    spec["lease"]["lockDelay"] = "1s".into();
+    // The lock delay is raised only after the grant.
+    let spec = spec(backend);
     let holder = SidecarProcess::start_with_env(&variables, "holder", &spec).await;
     let key = format!("{backend}/dead-for-all");
     let (lease, _) = acquire(&holder, &key, r#"{"wait":"20s"}"#).await;

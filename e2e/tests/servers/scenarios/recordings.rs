@@ -162,7 +162,7 @@ impl LoadedScene<'_> {
     async fn assert_break_notes_are_read(&self) {
         for lease in &self.recording.leases {
             let (hold, token) = self.hold_of(lease);
-            let call = self.sidecar.backend.read_breaks(&hold.key);
+            let call = self.sidecar.backend.read_breaks(&hold.key, Duration::ZERO);
             let holds = expect_response("read_breaks", call).await;
             let stored = holds.into_iter().find(|it| it.id == Some(hold.hold));
 

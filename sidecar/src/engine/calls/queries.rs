@@ -130,7 +130,9 @@ impl Queries<'_> {
 
     pub(crate) async fn read_breaks(self, key: &Key) -> Result<Vec<BreakableHold>, EngineError> {
         let queried = key.clone();
-        let call = async move |backend: Arc<dyn Backend>| backend.read_breaks(&queried).await;
+        let lock_delay = self.client.shared.settings.borrow().slot_config.lock_delay;
+        let call =
+            async move |backend: Arc<dyn Backend>| backend.read_breaks(&queried, lock_delay).await;
         self.run(BackendOperation::Break, Some(key), call, |_| "read")
             .await
     }

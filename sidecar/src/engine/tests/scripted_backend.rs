@@ -219,9 +219,16 @@ impl Backend for ScriptedBackend {
             .await
     }
 
-    async fn read_breaks(&self, key: &Key) -> Result<Vec<BreakableHold>, BackendError> {
+    async fn read_breaks(
+        &self,
+        key: &Key,
+        lock_delay: Duration,
+    ) -> Result<Vec<BreakableHold>, BackendError> {
         self.script
-            .intercept(BackendOperation::Break, self.memory.read_breaks(key))
+            .intercept(
+                BackendOperation::Break,
+                self.memory.read_breaks(key, lock_delay),
+            )
             .await
     }
 
