@@ -15,7 +15,7 @@
 //!   ttl. A sidecar whose holds the record has missed extends the pause.
 //! * **Renewals go on.** A hold that the server still has was never free for anybody else, unless a
 //!   former primary goes on granting. For the same reason, it may serve further leases.
-//! * **A sidecar without full access** begins no pause, and only reads the record until it acquires.
+//! * **A sidecar without full access** begins no pause, and writes the record only to acquire.
 //! * **In a Cluster**, each primary has a record: the one with the lowest number whose hash slot it
 //!   serves. A resharding can make that a number without a record, which on a node that was once
 //!   flushed looks like another flush. So such a node also gets *spare* records.

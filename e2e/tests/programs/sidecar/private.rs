@@ -41,7 +41,12 @@ fn private_command(temp_dir: &Path) -> Command {
 
 impl PrivateSidecar {
     fn start(redis: &ProtectedRedis, temp_dir: &Path) -> Self {
+        Self::start_with(redis, temp_dir, &[])
+    }
+
+    fn start_with(redis: &ProtectedRedis, temp_dir: &Path, args: &[&str]) -> Self {
         let mut command = private_command(temp_dir);
+        command.args(args);
         command
             .args(redis.flags())
             .args(["--set", "keys.prefix=shop"]);
@@ -87,6 +92,23 @@ impl Drop for PrivateSidecar {
     fn drop(&mut self) {
         let _ = self.process.kill();
         let _ = self.process.wait();
+    }
+}
+
+#[test]
+fn limited_access_refuses_the_requests_that_need_more() {
+    let redis = ProtectedRedis::start();
+    let temp_dir = tempfile::tempdir().unwrap();
+    let requests = [
+        ("GET", "/v1/locks/-/job"),
+        ("DELETE", "/v1/once/-/job?occurrence=monday"),
+        ("POST", "/v1/locks/-/job"),
+    ];
+
+    for (access, expected) in [("guest", [200, 200, 405]), ("read-only", [200, 405, 405])] {
+        let sidecar = PrivateSidecar::start_with(&redis, temp_dir.path(), &["--access", access]);
+        let statuses = requests.map(|(method, path)| sidecar.call(method, path).status);
+        assert_eq!(statuses, expected, "{access}");
     }
 }
 

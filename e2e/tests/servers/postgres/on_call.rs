@@ -50,7 +50,7 @@ mod essential {
         }
         assert_eq!(server.sql("SELECT to_regnamespace('pawl') IS NULL"), ["t"]);
 
-        terminal.leave_mark_and_hold("30s");
+        terminal.leave_mark_and_hold("5m");
         terminal
             .assert_changes_nothing(async || server.dump().await)
             .await;
@@ -96,10 +96,26 @@ mod essential {
     }
 }
 
+#[test]
+fn a_reader_must_trust_the_owner_of_the_schema() {
+    let (server, _) = start();
+    server.sql("CREATE ROLE app LOGIN; GRANT CREATE ON DATABASE postgres TO app");
+    terminal_of("app", &server.url()).leave_mark_and_hold("5m");
+    create_reader(&server);
+
+    let reader = terminal_of("oncall", &server.url());
+    reader
+        .pawl("who job")
+        .assert_exit_with(EXIT_UNAVAILABLE, "trustedRoles");
+    reader
+        .with("PAWL_SET", "backend.postgres.trustedRoles=[app]")
+        .assert_sees_mark_and_hold();
+}
+
 #[tokio::test]
 async fn a_look_works_through_a_pooler() {
     let (server, terminal) = start();
-    terminal.leave_mark_and_hold("30s");
+    terminal.leave_mark_and_hold("5m");
     let pooler = PgBouncer::start(&server, "transaction", 2);
 
     let pooled = terminal_of("postgres", &format!("{}?mode=Row", pooler.url()));

@@ -129,6 +129,17 @@ async fn no_command_begins_the_pause_of_a_flush() {
 }
 
 #[test]
+fn the_log_says_how_long_a_pause_lasts() {
+    let server = start_server(&[]);
+    let terminal = Terminal::new(server.url());
+    let sidecar = terminal.start_sidecar("2m");
+    let _: String = server.run(&["FLUSHALL"]);
+
+    terminal.assert_reports_pause(&at(&sidecar), false);
+    sidecar.wait_for_log("the backend is not ready: locks resume in ");
+}
+
+#[test]
 fn the_status_fails_while_too_few_replicas_could_confirm_a_grant() {
     let server = start_server(&[]);
     let terminal = Terminal::new(server.url());

@@ -165,7 +165,7 @@ impl EtcdStore {
         Err(BackendError::recovering(until, PAUSE_CAUSE).with_reason(status_reasons::RECOVERING))
     }
 
-    /// Returns whether there are signs of a restore, for which this sidecar may not begin the pause.
+    /// Returns whether there are signs of a restore, whose pause this sidecar may not begin.
     pub(super) fn is_pause_pending(&self, state: &ScopeState) -> bool {
         if self.config.participant.has_full_access() {
             return false;
