@@ -139,24 +139,20 @@ pub(crate) fn break_lease(BreakOptions { args, sidecar }: &BreakOptions) -> Resu
 /// Returns the state of a key. Fails if no lease holds it.
 fn find_held_key(sidecar: &SidecarClient<'_>, key: &Key) -> Result<Value, CliError> {
     let path = sidecar.key_path("locks", key);
-    let state = sidecar.with_retries(|| sidecar.get(&path, RESPONSE_TIMEOUT))?;
+    let read_state = || sidecar.with_retries(|| sidecar.get(&path, RESPONSE_TIMEOUT));
+    let state = read_state()?;
+    if is_free(&state) {
+        remove_expired_hold(sidecar, key)?;
+    } else if state["held"] == false && state["reason"] == "lock_delay" {
+        print_stderr("the holder has expired; this may wait until its lock delay ends");
+        remove_expired_hold(sidecar, key)?;
+
+        // Any holder by now is a new one, which the user has not meant.
+        let found = describe_key(&read_state()?);
+        return Err(CliError::Failed(format!("{found}; no lease was broken")));
+    }
+
     let found = describe_key(&state);
-
-    // This sidecar may have seen a hold expire, for which new ones would have to wait again. A
-    // request for a token that no lease has makes it remove that hold, and then fails.
-    let is_delayed = state["held"] == false && state["reason"] == "lock_delay";
-    if is_delayed {
-        print_stderr("removing the expired hold, which can take until its lock delay ends");
-    }
-    if is_delayed || is_free(&state) {
-        let body = json!({ "fencingToken": FencingToken::MIN.get(), "reason": "no holder" });
-        let _ = sidecar.post(
-            &sidecar.key_path("breaks", key),
-            &body.to_string(),
-            REMOTE_MARGIN,
-        );
-    }
-
     if is_free(&state) {
         let permits = describe_other_permits(sidecar, key);
         return Err(CliError::Failed(if permits.is_empty() {
@@ -182,6 +178,17 @@ fn find_held_key(sidecar: &SidecarClient<'_>, key: &Key) -> Result<Value, CliErr
         )));
     }
     Ok(state)
+}
+
+/// The sidecar may have seen a hold expire, for which new ones would have to wait again. A request
+/// for a token that no lease has makes it remove that hold.
+fn remove_expired_hold(sidecar: &SidecarClient<'_>, key: &Key) -> Result<(), CliError> {
+    let path = sidecar.key_path("breaks", key);
+    let body = json!({ "fencingToken": FencingToken::MIN.get(), "reason": "no holder" });
+    match sidecar.post(&path, &body.to_string(), REMOTE_MARGIN) {
+        Ok(_) | Err(CliError::NotBroken(_)) => Ok(()),
+        Err(error) => Err(error),
+    }
 }
 
 /// Returns the holders that are leases of this sidecar.

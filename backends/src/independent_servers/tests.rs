@@ -152,7 +152,7 @@ fn detection_times(visits_at_each_check: bool) -> Vec<Duration> {
     times
 }
 
-/// `docs/known-limits.md` has these figures.
+/// `docs/backends.md` has these figures.
 #[test]
 fn a_service_that_picks_at_random_is_detected_within_minutes() {
     for (visits_at_each_check, median, most) in [(true, 2.5, 5), (false, 4.0, 8)] {

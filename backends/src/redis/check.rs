@@ -51,8 +51,9 @@ impl RedisBackend {
     pub(super) async fn check_permissions(&self) -> Result<Vec<Finding>, BackendError> {
         if !self.config.participant.has_full_access() {
             return Ok(vec![not_checked(
-                "whether the server accepts the sidecars' writes, and whether its address leads to \
-                 independent servers",
+                "whether the server accepts the sidecars' writes, whether its address leads to \
+                 independent servers, and whether the sidecars use a longer ttl, which sets the \
+                 pause after a loss of data",
             )]);
         }
 

@@ -40,6 +40,11 @@ impl SidecarClient<'_> {
                     has_others: !policies.is_empty(),
                 }
             }
+            _ if let Some("unknown_path" | "method_not_allowed") = problem["code"].as_str() => {
+                CliError::Usage(format!(
+                    "{detail}; upgrade the sidecar to this version of pawl"
+                ))
+            }
             404 if problem["code"] != "unknown_lease" => {
                 CliError::Usage(format!("{detail}; check --policy (PAWL_POLICY)"))
             }

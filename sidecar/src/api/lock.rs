@@ -38,7 +38,7 @@ pub(super) fn inspect(api: &ApiState, policy: Rc<Policy>, key: Key) -> NextStep 
         };
         let mut pause = None;
         if info.reason == Some(BusyReason::Recovering) {
-            pause = Some(engine.current_pause(&policy).await);
+            pause = Some(engine.current_pause(&policy).await?);
         }
         let mut large_response_permit = None;
         let other_count = others.as_ref().map_or(0, |others| others.holders.len());

@@ -1,4 +1,4 @@
-//! The rows of `docs/maintenance.md` for Redlock.
+//! The rows of `docs/backends/redlock.md` for Redlock.
 
 use std::time::Duration;
 

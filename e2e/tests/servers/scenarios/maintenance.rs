@@ -1,4 +1,4 @@
-//! Measures what the planned maintenance of a server costs, for the table in `docs/maintenance.md`.
+//! Measures what the planned maintenance of a server costs, for the table in `docs/backends/`.
 //!
 //! A test starts a [`Maintenance`], does what an administrator would do, and checks the
 //! [`MaintenanceReport`]. Run it with `--nocapture` to see its row.

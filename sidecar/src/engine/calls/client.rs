@@ -11,7 +11,7 @@ use std::{
 use pawl_kit::clock::Clock;
 use pawl_lock::{
     Backend, BackendError, Instant, Key, Ttl,
-    backend::{BackendProfile, EventHandler, Finding, SafetyClass},
+    backend::{BackendProfile, EventHandler, Finding, RetryAdvice, SafetyClass, status_reasons},
 };
 use tokio::sync::Notify;
 
@@ -44,6 +44,8 @@ pub(crate) struct BackendClient {
     explain: Explainer,
     /// When the last call other than a health check failed, and with which error.
     last_error: RefCell<Option<(Instant, BackendError)>>,
+    /// When the last acquire ended, if it failed with an error that somebody has to fix.
+    refused_acquire: RefCell<Option<(Instant, BackendError)>>,
     /// Whether the last health check found that locks can be granted. True before the first one.
     was_ready: Cell<bool>,
 }
@@ -67,6 +69,7 @@ impl BackendClient {
             shared,
             explain,
             last_error: RefCell::default(),
+            refused_acquire: RefCell::default(),
             was_ready: Cell::new(true),
         }
     }
@@ -114,8 +117,10 @@ impl BackendClient {
         );
 
         let findings = result.as_ref();
-        self.was_ready
-            .set(findings.is_ok_and(|all| all.iter().all(|it| !it.is_fatal)));
+        let is_ready = findings.is_ok_and(|all| all.iter().all(|it| !it.is_fatal));
+        if !self.was_ready.replace(is_ready) && is_ready {
+            self.refused_acquire.take();
+        }
         result
     }
 
@@ -151,6 +156,16 @@ impl BackendClient {
         }
         if let Err(error) = summary {
             self.last_error.replace(Some((now, error.clone())));
+        }
+
+        if call.operation == BackendOperation::Acquire {
+            // An unsupported version may be that of one key's record.
+            let refusal = summary.err().filter(|error| {
+                error.retry_advice() == RetryAdvice::Rarely
+                    && error.reason() != Some(status_reasons::VERSION_UNSUPPORTED)
+            });
+            self.refused_acquire
+                .replace(refusal.map(|error| (now, error.clone())));
         }
 
         // Request a health check if the call has failed on a ready backend, or succeeded on an
@@ -210,6 +225,13 @@ impl BackendClient {
     /// Returns when the last call other than a health check failed, and with which error.
     pub(crate) fn last_error(&self) -> Option<(Instant, BackendError)> {
         self.last_error.borrow().clone()
+    }
+
+    /// Returns the error of the last acquire, if that has ended after `instant`, and only a change of
+    /// the configuration can fix it.
+    pub(crate) fn refused_acquire_since(&self, instant: Instant) -> Option<BackendError> {
+        let refusal = self.refused_acquire.borrow().clone();
+        refusal.and_then(|(at, error)| (at >= instant).then_some(error))
     }
 
     /// Returns whether a renewal has been sent, and has neither got its response nor timed out.

@@ -3,10 +3,13 @@
 //! The last health check may be minutes old, because an idle backend is disconnected. So whoever
 //! needs the truth gets a new one. Checks never overlap, and concurrent requests share one.
 
-use std::rc::Rc;
+use std::{rc::Rc, time::Duration};
 
 use pawl_backends::{Access, PAUSE_PENDING};
-use pawl_lock::{Instant, Key, PolicyName, backend::Finding};
+use pawl_lock::{
+    BackendError, Instant, Key, PolicyName,
+    backend::{ErrorCategory, Finding},
+};
 
 use crate::engine::{
     Engine, EngineError, Policy,
@@ -15,6 +18,10 @@ use crate::engine::{
     checks::check_health_since,
 };
 
+/// How old a health check may be for a list to rely on it.
+const MAX_CHECK_AGE: Duration = Duration::from_secs(1);
+/// For how long a refused acquire outweighs a check that finds no problem.
+const REFUSAL_LIFETIME: Duration = Duration::from_mins(1);
 /// The key whose inspection shows a list whether the backend is in a pause.
 const PROBE_KEY: &str = "pawl";
 
@@ -89,9 +96,13 @@ impl Engine {
             _ if self.state().is_draining() => Some(EngineError::Draining.to_string()),
             Err(error) => Some(error.to_string()),
             Ok(_) if health.is_ready() != Some(true) => Some(health.to_string()),
-            Ok(_) => {
+            Ok(backend) => {
+                // A check only reads on some servers, so it can miss a lack of permissions.
+                let since = self.clock().now().saturating_sub(REFUSAL_LIFETIME);
+                let refusal = backend.client.refused_acquire_since(since);
                 let finding = health.findings().iter().find(is_failing);
-                finding.map(|finding| finding.message.clone())
+                let refusal = refusal.map(|error| format!("the last acquire has failed: {error}"));
+                finding.map(|finding| finding.message.clone()).or(refusal)
             }
         };
 
@@ -108,20 +119,26 @@ impl Engine {
 
     /// Returns the pause that an inspection has just found. It ends now if a check no longer finds
     /// it. This method is cancel safe.
-    pub async fn current_pause(&self, policy: &Policy) -> Pause {
+    ///
+    /// # Errors
+    /// Returns the errors of [`Self::find_pause`].
+    pub async fn current_pause(&self, policy: &Policy) -> Result<Pause, EngineError> {
         let now = self.clock().now();
-        let ended = Pause {
-            until: now,
-            is_pending: false,
-        };
-        let Ok(backend) = policy.serving_backend() else {
-            return ended;
-        };
+        let backend = policy.serving_backend()?;
+        if let Some(known) = Pause::of(&backend.health.borrow().latest).filter(|it| it.until > now)
+        {
+            return Ok(known);
+        }
 
-        let known = Pause::of(&backend.health.borrow().latest);
-        match known {
-            Some(pause) if pause.until > now => pause,
-            _ => Pause::of(&self.health_since(&backend, now).await).unwrap_or(ended),
+        match self.health_since(&backend, now).await {
+            BackendHealth::Down { message, .. } => {
+                let error = BackendError::not_applied(ErrorCategory::Unavailable, message);
+                Err(backend.client.wrap_error(now, error.into()))
+            }
+            health => Ok(Pause::of(&health).unwrap_or(Pause {
+                until: now,
+                is_pending: false,
+            })),
         }
     }
 
@@ -139,11 +156,12 @@ impl Engine {
             .inspect(&key)
             .await?;
         if inspection.is_recovering {
-            return Ok(Some(self.current_pause(policy).await));
+            return self.current_pause(policy).await.map(Some);
         }
 
         // In a Redis Cluster, another node than the key's may be paused.
-        let pause = Pause::of(&self.health_since(&backend, Instant::default()).await);
+        let since = self.clock().now().saturating_sub(MAX_CHECK_AGE);
+        let pause = Pause::of(&self.health_since(&backend, since).await);
         Ok(pause.filter(|pause| pause.until > self.clock().now()))
     }
 

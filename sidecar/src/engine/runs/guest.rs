@@ -34,7 +34,7 @@ impl Engine {
         let backend = policy.serving_backend()?;
         if reason == Some(BusyReason::Recovering) {
             // Waiting would not begin the pause.
-            let pause = self.current_pause(policy).await;
+            let pause = self.current_pause(policy).await?;
             if pause.is_pending {
                 let error = BackendError::recovering(
                     pause.until,

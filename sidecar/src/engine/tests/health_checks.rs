@@ -242,3 +242,27 @@ fn behind_independent_servers_existing_holds_serve_no_new_lease() {
         harness.release(&held.lease_id).await.unwrap();
     });
 }
+
+#[test]
+fn the_status_reports_a_refused_acquire_that_the_check_does_not_find() {
+    with_harness(SPEC, async |harness| {
+        let policy = harness.policy();
+        let obstacle = async || harness.engine.policy_status(&policy).await.obstacle;
+        let forbidden = ScriptedResponse::Fail(ErrorCategory::Config, CallOutcome::NotApplied);
+
+        for (response, is_refused) in [
+            (FAILURE, false),
+            (forbidden.clone(), true),
+            (ScriptedResponse::Forward, false),
+            (forbidden, true),
+        ] {
+            harness.script.set(BackendOperation::Acquire, response);
+            call_for_a_second(&harness).await;
+            assert_eq!(obstacle().await.is_some(), is_refused);
+        }
+
+        // Nobody may send another acquire to a sidecar whose status fails.
+        harness.jump_clock(Duration::from_mins(1));
+        assert_eq!(obstacle().await, None);
+    });
+}
