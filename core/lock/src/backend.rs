@@ -76,7 +76,7 @@ pub trait Backend: Send + Sync + 'static {
     ///
     /// The granted token is larger than all earlier tokens of this key, even across restarts and
     /// expiry. After a loss of the server's data, that depends on a clock, which
-    /// [tokens keep to](crate::token). `docs/known-limits.md` lists the cases in which tokens
+    /// [tokens keep to](crate::token). `docs/guarantees.md` lists the cases in which tokens
     /// decrease or repeat.
     async fn acquire(&self, request: &AcquireRequest) -> Result<AcquireResponse, BackendError>;
 

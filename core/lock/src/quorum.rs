@@ -16,7 +16,7 @@
 //!   node has moved on to larger numbers by then. If the first responses disagree, the caller
 //!   requests that the nodes assign the largest of their numbers ([`VoteResult::TokensDiffer`])
 //!   until a majority agrees. A node that lost its data continues from the clock, so tokens that
-//!   were ahead of it can decrease or repeat (see `docs/known-limits.md`).
+//!   were ahead of it can decrease or repeat (see `docs/guarantees.md`).
 //! * **Validity.** A grant is valid only for the part of the ttl that remains when the responses
 //!   arrive ([`is_still_valid`]).
 //! * **Repairs.** A holder copies its hold to the nodes that lack it, and later renewals count the

@@ -1,4 +1,4 @@
-//! The rows of `docs/backends/postgres.md` for Postgres. [`super::failovers`] has the switchovers of a
+//! The figures of maintenance in `docs/backends/postgres.md`. [`super::failovers`] has those of a
 //! schema that is declared lossless.
 
 use std::{collections::BTreeSet, time::Duration};
