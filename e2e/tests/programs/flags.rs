@@ -1,4 +1,4 @@
-//! Generates the flag reference pages from each program's `--help` output.
+//! Generates the flag reference and a golden file from each program's `--help` output.
 
 use std::{fmt::Write as _, process::Command};
 
@@ -66,10 +66,11 @@ fn golden_flags_for_users() {
     expect_file![repo_root().join("docs/flags.md")].assert_eq(&page);
 }
 
-/// The operator's flags are on the developers' page, because users set them through the chart.
+/// The manual leaves these flags to `--help`, because users set them through the charts.
+/// `scripts/lint-docs` reads the golden file, so that it can check flags without a build.
 #[test]
-fn golden_flags_for_developers() {
+fn golden_flags_of_the_operator_and_the_demo() {
     let commands = ["pawl-operator", "pawl-operator check-webhook", "pawl-demo"];
     let page = render_page("Flags of the operator and the demo", &commands);
-    expect_file![repo_root().join("docs/development/flags.md")].assert_eq(&page);
+    expect_file![repo_root().join("e2e/tests/golden/flags.md")].assert_eq(&page);
 }
