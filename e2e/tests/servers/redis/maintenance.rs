@@ -1,4 +1,4 @@
-//! The rows of `docs/maintenance.md` for a single Redis, Sentinel and Cluster.
+//! The rows of `docs/backends/redis.md` for a single Redis, Sentinel and Cluster.
 
 use std::{
     process::{Command, ExitStatus},
@@ -175,10 +175,10 @@ async fn try_late_key(set: &SentinelSet, scenario: &Maintenance) -> Duration {
     granted_at.elapsed()
 }
 
-/// Runs the script of `docs/maintenance.md`, with ports instead of host names, as the hook of
+/// Runs the script of `docs/backends/redis.md`, with ports instead of host names, as the hook of
 /// `server`.
 async fn run_failover_script(set: &SentinelSet, server: &RedisServer) -> ExitStatus {
-    let page = include_str!("../../../../docs/maintenance.md");
+    let page = include_str!("../../../../docs/backends/redis.md");
     let mut blocks = page.split("```").filter_map(|it| it.strip_prefix("sh\n"));
     let port = |server: &RedisServer| server.port().to_string();
     let script = blocks
