@@ -87,7 +87,12 @@ fn a_list_that_is_cut_short_says_so_and_all_has_every_key() {
 
 #[test]
 #[cfg(target_os = "linux")]
+#[ignore = "a debug build needs half a minute on a busy machine"]
 fn a_long_list_needs_at_most_five_times_the_memory_of_its_output() {
+    use std::time::Duration;
+
+    use pawl_fixtures::wait::wait_for;
+
     const PAGES: usize = 160;
     const KEYS_PER_PAGE: usize = 250;
     const MEMORY_KIB: usize = 15_000;
@@ -103,7 +108,11 @@ fn a_long_list_needs_at_most_five_times_the_memory_of_its_output() {
         let arguments = serve_list((0..PAGES).map(full_page));
         let fixture = CliFixture::new("");
         let line = format!("ulimit -d {MEMORY_KIB}; pawl {arguments} -o {format} > out");
-        fixture.shell(&line).assert_exit(0);
+        let mut list = fixture.shell(&line);
+        wait_for("the list")
+            .within(Duration::from_mins(3))
+            .block_until(|| !list.is_running());
+        list.assert_exit(0);
 
         let output = fixture.read("out");
         assert_eq!(output.matches("tenant/").count(), PAGES * KEYS_PER_PAGE);

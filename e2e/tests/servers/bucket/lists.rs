@@ -35,19 +35,6 @@ async fn start_stub(list: fn(&str) -> String) -> StubServer {
     .await
 }
 
-#[tokio::test]
-async fn a_page_with_many_holders_fits_into_a_call() {
-    for server in [BucketServer::minio(None), BucketServer::seaweed()] {
-        let holder = spawn_backend(config(server.port()));
-        holder.hold_keys_with_own_heartbeats(56).await;
-
-        let proxy = TcpProxy::start_with_delay(server.port(), DISTANT_ROUND_TRIP).await;
-        let observer = spawn_backend(config(proxy.port()));
-
-        assert_eq!(observer.count_keys_in_time().await, 56);
-    }
-}
-
 /// Azurite 3.36 is such a server.
 #[tokio::test]
 async fn a_server_that_ignores_the_cursor_fails_the_list() {
@@ -73,4 +60,21 @@ async fn an_empty_response_with_a_successor_does_not_end_the_list() {
     let page = spawn_backend(config(server.port)).list_page("", None).await;
 
     assert!(page.unwrap().next_cursor.is_some());
+}
+
+mod alone {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_page_with_many_holders_fits_into_a_call() {
+        for server in [BucketServer::minio(None), BucketServer::seaweed()] {
+            let holder = spawn_backend(config(server.port()));
+            holder.hold_keys_with_own_heartbeats(56).await;
+
+            let proxy = TcpProxy::start_with_delay(server.port(), DISTANT_ROUND_TRIP).await;
+            let observer = spawn_backend(config(proxy.port()));
+
+            assert_eq!(observer.count_keys_in_time().await, 56);
+        }
+    }
 }
