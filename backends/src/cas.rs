@@ -157,10 +157,7 @@ impl<S: Store> CasBackend<S> {
             let decision = self
                 .local
                 .decide(key, snapshot.as_ref(), context, &mut apply);
-            let decision = decision.map_err(|error| {
-                let message = format!("cannot update the lock {key}: {error}");
-                BackendError::not_applied(ErrorCategory::Full, message).with_reason(RECORD_FULL)
-            })?;
+            let decision = decision.map_err(|error| record_full_error(key, error))?;
 
             match decision {
                 UpdateDecision::Query(_) if heartbeat_rounds == MAX_HEARTBEAT_ROUNDS => break,
@@ -572,6 +569,11 @@ impl<S: Store> Backend for CasBackend<S> {
             tokio::join!(self.store.watch(&self.local), cleanup, sweeps);
         })
     }
+}
+
+fn record_full_error(key: &Key, error: CapacityError) -> BackendError {
+    let message = format!("cannot update the lock {key}: {error}");
+    BackendError::not_applied(ErrorCategory::Full, message).with_reason(RECORD_FULL)
 }
 
 /// Builds the error for a record that cannot be parsed, given its [location](Store::location).

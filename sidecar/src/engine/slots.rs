@@ -161,7 +161,7 @@ impl SlotTable {
         let max_held = backend.shared.settings.borrow().max_held as usize;
         let room = max_held.saturating_sub(backend.shared.active_slots.get());
         let is_unused = |key: &&Key| {
-            let existing = backend.slots.get(*key);
+            let existing = backend.slots.get(key);
             let entry = existing.and_then(|id| self.get(id));
             entry.is_none_or(|entry| entry.usage.has_no_users())
         };

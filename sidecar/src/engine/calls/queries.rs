@@ -14,7 +14,7 @@ use pawl_lock::{
     breaks::{BreakWrite, BreakableHold},
     mark::{Mark, MarkChange, MarkRequest, MarkResponse},
 };
-use tokio::sync::mpsc;
+use tokio::{sync::mpsc, task::coop::unconstrained};
 
 use super::{
     call::{Call, Query, QueryFuture},
@@ -238,7 +238,8 @@ impl Queries<'_> {
             }
         }
 
-        let result = ended.recv().await;
+        // A result that is already there must not wait for tokio's cooperative budget.
+        let result = unconstrained(ended.recv()).await;
         result.expect("the executor ends every query whose caller waits")
     }
 }
