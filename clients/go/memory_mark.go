@@ -55,8 +55,9 @@ func (m mark) refusal(r *request) error {
 
 	err := invalid("too_many_occurrences", "did not start the run: the key %s remembers only %d "+
 		"occurrences, and all of them ran in the last %v minutes, so one could run twice; give "+
-		"each item, such as a tenant or a message, a key of its own, or if old runs may be "+
-		"forgotten, set keep", r.keys[0], maxOccurrences, burstWindow.Minutes())
+		"each item, such as a tenant or a message, a key of its own, under which it runs anew, "+
+		"or if the oldest occurrences may run again, set keep",
+		r.keys[0], maxOccurrences, burstWindow.Minutes())
 	err.RetryAfter = roundUp(burstRemaining)
 	return err
 }

@@ -44,8 +44,8 @@ export class Mark {
     const message =
       `did not start the run: the key ${keys[0]} remembers only ${MAX_OCCURRENCES} occurrences, ` +
       `and all of them ran in the last ${BURST_WINDOW_MS / 60_000} minutes, so one could run ` +
-      "twice; give each item, such as a tenant or a message, a key of its own, or if old runs " +
-      "may be forgotten, set keep";
+      "twice; give each item, such as a tenant or a message, a key of its own, under which it " +
+      "runs anew, or if the oldest occurrences may run again, set keep";
     const options = { retryAfterMs: Math.ceil(burstUntil - now) };
     return new InvalidError(message, "too_many_occurrences", undefined, undefined, options);
   }

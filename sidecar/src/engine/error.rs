@@ -138,7 +138,8 @@ pub enum EngineError {
     #[error(
         "did not start the run: the key {key} remembers only {MAX_OCCURRENCES} occurrences, and \
          all of them ran in the last {} minutes, so one could run twice; give each item, such as \
-         a tenant or a message, a key of its own, or if old runs may be forgotten, set keep",
+         a tenant or a message, a key of its own, under which it runs anew, or if the oldest \
+         occurrences may run again, set keep",
         BURST_WINDOW.as_secs() / 60
     )]
     TooManyOccurrences {

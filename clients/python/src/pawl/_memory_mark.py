@@ -43,7 +43,8 @@ class Mark:
         return Invalid(
             f"did not start the run: the key remembers only {MAX_OCCURRENCES} occurrences, and all "
             "of them ran in the last 15 minutes, so one could run twice; give each item, such as a "
-            "tenant or a message, a key of its own, or if old runs may be forgotten, set keep",
+            "tenant or a message, a key of its own, under which it runs anew, or if the oldest "
+            "occurrences may run again, set keep",
             "too_many_occurrences",
             retry_after=delay,
         )

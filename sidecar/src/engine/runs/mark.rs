@@ -155,6 +155,10 @@ impl Engine {
             Some(_) => usize::from(mark.is_done),
             None => mark.occurrence_count,
         });
+        if occurrences == 0 {
+            return Ok(0);
+        }
+
         tracing::warn!(
             policy = %policy.name(),
             key = self.state().leases.history.format_key(&key),

@@ -49,8 +49,8 @@ final class MemoryMark {
         "did not start the run: the key remembers only "
             + MAX_OCCURRENCES
             + " occurrences, and all of them ran in the last 15 minutes, so one could run twice;"
-            + " give each item, such as a tenant or a message, a key of its own, or if old runs may"
-            + " be forgotten, set keep";
+            + " give each item, such as a tenant or a message, a key of its own, under which it"
+            + " runs anew, or if the oldest occurrences may run again, set keep";
     return new InvalidException("too_many_occurrences", message, "", delay, null, null);
   }
 }
