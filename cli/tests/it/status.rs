@@ -1,6 +1,7 @@
 //! `pawl status` with a running sidecar. Its tests with a server are in `e2e`.
 
 use pawl_fixtures::cli::{CliFixture, EXIT_UNAVAILABLE, EXIT_USAGE, MEMORY_BACKEND};
+use pawl_fixtures::wait::wait_until;
 use serde_json::{Value, json};
 
 #[test]
@@ -39,6 +40,31 @@ fn a_policy_that_is_not_served_fails_the_status_of_all() {
         .pawl("status")
         .assert_exit_with(EXIT_UNAVAILABLE, "broken.yaml is not served");
     fixture.pawl("status --policy p").assert_exit(0);
+}
+
+#[test]
+fn the_status_shows_a_refused_edit_and_a_removed_policy_that_has_leases() {
+    let (fixture, sidecar) = CliFixture::with_sidecar();
+    sidecar.acquire("p/k", "");
+    let wait_for_status = |text: &str| {
+        wait_until(text, || {
+            let mut status = fixture.pawl("status");
+            status.wait_for_exit();
+            status.output().contains(text)
+        });
+    };
+
+    let file = "policies/p.yaml";
+    fixture.write(
+        file,
+        &fixture.read(file).replace("memory: {}", "memory: {a: 1}"),
+    );
+    wait_for_status("the previous version is still served");
+    fixture.pawl("status").assert_exit(0);
+
+    std::fs::remove_file(fixture.path(file)).unwrap();
+    wait_for_status("the policy was removed, and waits for its leases");
+    fixture.pawl("status").assert_exit(EXIT_UNAVAILABLE);
 }
 
 #[test]

@@ -21,7 +21,7 @@ pub(super) fn of_all(api: &ApiState, authorization: Option<&[u8]>) -> NextStep {
     let (allowed, hidden): (Vec<_>, Vec<_>) =
         policies.partition(|policy| has_token || !policy.requires_token());
 
-    // A refused edit is left out, because the policy's previous version still grants locks.
+    // A refused edit is only a finding, because the policy's previous version still grants locks.
     let board = api.engine.status_board().status();
     let faults = board["faults"].as_array().into_iter().flatten();
     let refused_files = faults

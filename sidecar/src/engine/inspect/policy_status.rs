@@ -71,12 +71,14 @@ impl Policy {
 
 impl Engine {
     /// Returns the policies that have a status: those that requests can name, and those that are
-    /// being moved.
+    /// being moved. If there are none, it returns the removed ones that still have leases.
     pub fn policies_with_status(&self) -> Vec<Rc<Policy>> {
-        let state = self.state();
-        let policies = state.policies.values();
-        let policies = policies.filter(|it| it.is_visible() || it.withdrawal_deadline().is_some());
-        policies.cloned().collect()
+        let is_current = |it: &Rc<Policy>| it.is_visible() || it.withdrawal_deadline().is_some();
+        let mut policies = self.policies();
+        if policies.iter().any(is_current) {
+            policies.retain(is_current);
+        }
+        policies
     }
 
     /// Returns whether a policy grants locks, from a health check that starts after this call. This
@@ -94,6 +96,9 @@ impl Engine {
 
         let obstacle = match &backend {
             _ if self.state().is_draining() => Some(EngineError::Draining.to_string()),
+            Err(EngineError::UnknownPolicy { .. }) => {
+                Some("the policy was removed, and waits for its leases to end".to_owned())
+            }
             Err(error) => Some(error.to_string()),
             Ok(_) if health.is_ready() != Some(true) => Some(health.to_string()),
             Ok(backend) => {
@@ -106,6 +111,17 @@ impl Engine {
             }
         };
 
+        let mut findings = health.findings().to_vec();
+        let refused_edit = self.inner.reporter.borrow().refusal_error(policy.name());
+        if let Some(EngineError::PolicyRefused {
+            reason, message, ..
+        }) = refused_edit
+            && backend.is_ok()
+        {
+            let message = format!("the previous version is still served, because of {message}");
+            findings.push(Finding::warning(reason, message));
+        }
+
         let settings = policy.settings();
         let server = settings.backend.spec.selected();
         PolicyStatus {
@@ -113,7 +129,7 @@ impl Engine {
             server: server.map_or_default(|server| server.to_string()),
             obstacle,
             pause: Pause::of(&health),
-            findings: health.findings().to_vec(),
+            findings,
         }
     }
 
