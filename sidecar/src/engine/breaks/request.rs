@@ -185,15 +185,18 @@ impl Engine {
         let mut interval = MIN_POLL_INTERVAL;
         loop {
             let backend = self.state().serving_backend(request.policy)?;
+            let has_new_note = current.as_ref().is_ok_and(|it| revision_of(it) > revision);
             if let Ok(hold) = &current {
                 ttl = ttl.max(hold.expires_in);
                 expires_at = clock.now().saturating_add(hold.expires_in);
-                if revision_of(hold) > revision {
+                if has_new_note {
                     (revision, progress_at) = (revision_of(hold), clock.now());
                 }
             }
 
             let stored = match &current {
+                // Another caller's response stays for one more poll, so that it can be read.
+                Ok(_) if has_new_note => Ok(()),
                 Ok(hold) => self.store_request(&backend, request, hold).await,
                 Err(error) => Err(EngineError::clone(error)),
             };

@@ -452,10 +452,14 @@ fn callers_that_take_turns_at_one_hold_do_not_time_out() {
         for reader in &readers[..8] {
             tasks.push(start_break(on_call, "a", token(reader)).await);
         }
-        holder.advance_secs(60).await;
+        holder.advance_secs(12).await;
+        assert!(!tasks.iter().all(JoinHandle::is_finished));
+        // No response is overwritten before its caller has read it, so nobody needs a second turn.
+        holder.advance_secs(8).await;
 
         for task in tasks {
-            finish(on_call, task).await.unwrap();
+            assert!(task.is_finished());
+            task.await.unwrap().unwrap();
         }
         assert!(readers[..8].iter().all(|lease| is_broken(holder, lease)));
         assert!(!is_broken(holder, &readers[8]));
