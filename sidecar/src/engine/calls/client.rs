@@ -8,10 +8,14 @@ use std::{
     time::Duration,
 };
 
+use pawl_backends::RECORD_FULL;
 use pawl_kit::clock::Clock;
 use pawl_lock::{
     Backend, BackendError, Instant, Key, Ttl,
-    backend::{BackendProfile, EventHandler, Finding, RetryAdvice, SafetyClass, status_reasons},
+    backend::{
+        BackendProfile, ErrorCategory, EventHandler, Finding, RetryAdvice, SafetyClass,
+        status_reasons,
+    },
 };
 use tokio::sync::Notify;
 
@@ -159,11 +163,7 @@ impl BackendClient {
         }
 
         if call.operation == BackendOperation::Acquire {
-            // An unsupported version may be that of one key's record.
-            let refusal = summary.err().filter(|error| {
-                error.retry_advice() == RetryAdvice::Rarely
-                    && error.reason() != Some(status_reasons::VERSION_UNSUPPORTED)
-            });
+            let refusal = summary.err().filter(|error| is_lasting_refusal(error));
             self.refused_acquire
                 .replace(refusal.map(|error| (now, error.clone())));
         }
@@ -227,8 +227,8 @@ impl BackendClient {
         self.last_error.borrow().clone()
     }
 
-    /// Returns the error of the last acquire, if that has ended after `instant`, and only a change of
-    /// the configuration can fix it.
+    /// Returns the error of the last acquire, if that has ended after `instant` with an error that
+    /// somebody has to fix.
     pub(crate) fn refused_acquire_since(&self, instant: Instant) -> Option<BackendError> {
         let refusal = self.refused_acquire.borrow().clone();
         refusal.and_then(|(at, error)| (at >= instant).then_some(error))
@@ -270,6 +270,17 @@ impl BackendClient {
     pub(crate) async fn run(&self, events: Arc<dyn EventHandler>) {
         Arc::clone(&self.backend).run(events).await;
     }
+}
+
+/// Returns whether an error will also fail the acquires of other keys until somebody fixes it.
+fn is_lasting_refusal(error: &BackendError) -> bool {
+    let needs_fix =
+        error.retry_advice() == RetryAdvice::Rarely || error.category() == ErrorCategory::Full;
+    let may_concern_one_key = matches!(
+        error.reason(),
+        Some(status_reasons::VERSION_UNSUPPORTED | RECORD_FULL)
+    );
+    needs_fix && !may_concern_one_key
 }
 
 impl fmt::Debug for BackendClient {

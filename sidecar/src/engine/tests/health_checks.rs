@@ -249,11 +249,14 @@ fn the_status_reports_a_refused_acquire_that_the_check_does_not_find() {
         let policy = harness.policy();
         let obstacle = async || harness.engine.policy_status(&policy).await.obstacle;
         let forbidden = ScriptedResponse::Fail(ErrorCategory::Config, CallOutcome::NotApplied);
+        let full = ScriptedResponse::Fail(ErrorCategory::Full, CallOutcome::NotApplied);
 
         for (response, is_refused) in [
             (FAILURE, false),
             (forbidden.clone(), true),
             (ScriptedResponse::Forward, false),
+            (full, true),
+            (FAILURE, false),
             (forbidden, true),
         ] {
             harness.script.set(BackendOperation::Acquire, response);
