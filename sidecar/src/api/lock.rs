@@ -38,7 +38,8 @@ pub(super) fn inspect(api: &ApiState, policy: Rc<Policy>, key: Key) -> NextStep 
         };
         let mut pause = None;
         if info.reason == Some(BusyReason::Recovering) {
-            pause = Some(engine.current_pause(&policy).await?);
+            // In a Redis Cluster, the check also fails if another key's node is down.
+            pause = engine.current_pause(&policy).await.ok();
         }
         let mut large_response_permit = None;
         let other_count = others.as_ref().map_or(0, |others| others.holders.len());
