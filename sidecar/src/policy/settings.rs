@@ -80,7 +80,6 @@ pub fn settings(
 
     Ok(PolicySettings {
         slot_config: Arc::new(slot_config(lease, acquire, backend)),
-        purpose: *purpose,
         ttl: lease_ttl,
         max_ttl,
         renew: match lease.renew {
