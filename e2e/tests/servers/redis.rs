@@ -8,7 +8,7 @@ mod commands;
 mod conformance;
 mod connections;
 mod errors;
-mod fixture;
+pub(crate) mod fixture;
 mod floors;
 mod formats;
 mod hints;

@@ -77,7 +77,7 @@ pub(super) fn open_without_pause(config: RedisConfig) -> BackendHandle {
     })
 }
 
-pub(super) fn open_backend_at(url: impl Into<String>) -> BackendHandle {
+pub(crate) fn open_backend_at(url: impl Into<String>) -> BackendHandle {
     open_backend(RedisConfig::new(url))
 }
 

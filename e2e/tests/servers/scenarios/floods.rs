@@ -6,6 +6,7 @@ use std::{cell::Cell, time::Duration};
 use futures::future::join_all;
 use hyper::{Method, StatusCode};
 use pawl_e2e::{
+    harness::{acquire_request, assert_extended},
     http::{GrantedLease, HttpError},
     server::proxy::TcpProxy,
     sidecar::{
@@ -17,6 +18,7 @@ use serde_json::json;
 use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::shared_servers;
+use crate::redis::fixture::open_backend_at;
 
 const LEASES: usize = 20;
 /// Each sends one request a second.
@@ -81,7 +83,11 @@ impl Holder {
         for request in [Request::Inspect, Request::Cycle] {
             send(&sidecar, request).await.unwrap();
         }
-        call(&sidecar, "POST", &format!("{}/renew", leases[0]), "").await;
+        if matches!(backend, "redis" | "redlock") {
+            for port in shared_servers::ports(backend) {
+                upload_background_scripts(port).await;
+            }
+        }
 
         Self {
             sidecar,
@@ -97,6 +103,15 @@ impl Holder {
         }
         lost
     }
+}
+
+/// Makes a Redis server cache the scripts that no request to a sidecar is sure to run.
+async fn upload_background_scripts(port: u16) {
+    let backend = open_backend_at(format!("redis://127.0.0.1:{port}"));
+    let hold = acquire_request(&fresh_key());
+    let token = backend.expect_granted(&hold).await.token;
+    assert_extended(backend.renew(&hold, token).await);
+    backend.abandon_until_settled(&hold).await;
 }
 
 async fn flood_sidecar(backend: &str, slow_down: fn(&TcpProxy), request: Request) {
