@@ -38,6 +38,8 @@ const SHARED_KEY: &str = "catalog";
 const BROKEN_KEY: &str = "hung";
 /// A key with a mark. Most servers have to encode its name.
 const MARKED_KEY: &str = "reports/Zürich {100%}|daily";
+/// A key whose mark is full. Its occurrences are numbers from 0.
+const FULL_MARK_KEY: &str = "backfills";
 /// A released key.
 pub(crate) const RELEASED_KEY: &str = "released";
 /// A released key whose token is ahead of the clock.
@@ -91,7 +93,7 @@ pub(crate) trait RecordedServer {
 }
 
 /// Loads a recording into a fresh server, and asserts that its leases, its waiter, its break notes,
-/// its mark and its tokens are all still in force. Leaves all keys free.
+/// its marks and its tokens are all still in force. Leaves all keys free.
 pub(crate) async fn assert_opens_whole<S: RecordedServer>(server: &S, recording: &Recording) {
     server.load(&recording.values).await;
     let scene = LoadedScene {
@@ -110,6 +112,9 @@ pub(crate) async fn assert_opens_whole<S: RecordedServer>(server: &S, recording:
     scene.renew_and_release_leases().await;
     scene.assert_tokens_increase().await;
     scene.assert_mark_is_whole().await;
+    if let Some(occurrence_count) = recording.full_mark_size {
+        scene.assert_full_mark_is_whole(occurrence_count).await;
+    }
 }
 
 /// Returns the names of the heartbeat records, which only the compare-and-swap stores have.
@@ -247,6 +252,20 @@ impl LoadedScene<'_> {
             assert!(self.sidecar.is_done(&run.key, name).await, "{name}");
         }
         assert!(!self.sidecar.is_done(&run.key, FORGOTTEN).await);
+    }
+
+    async fn assert_full_mark_is_whole(&self, occurrence_count: usize) {
+        let key = key(FULL_MARK_KEY);
+        let mark = self.sidecar.read_mark(&key).await;
+        let mark = mark.expect("the key has a mark");
+
+        assert_eq!(mark.occurrence_count, occurrence_count);
+        // A mark is a burst only if its occurrences expire in almost exactly a century.
+        assert!(mark.burst_remaining.is_some(), "{mark:?}");
+        for number in 0..occurrence_count {
+            let name = number.to_string();
+            assert!(self.sidecar.is_done(&key, &name).await, "{name}");
+        }
     }
 
     /// Builds an exclusive try-lock.

@@ -18,15 +18,15 @@ use pawl_e2e::{
     },
 };
 use pawl_kit::clock::Clock;
-use pawl_lock::{HoldId, lease::QueueOrder};
+use pawl_lock::{HoldId, lease::QueueOrder, mark::MAX_OCCURRENCES};
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{
-    AHEAD_KEY, BREAK_REASON, BROKEN_KEY, EXCLUSIVE_KEY, FORGOTTEN, MARKED_KEY, OCCURRENCES,
-    RELEASED_KEY, RUNNER, RecordedLease, RecordedNote, RecordedServer, Recording, SHARED_KEY,
-    hold_token,
+    AHEAD_KEY, BREAK_REASON, BROKEN_KEY, EXCLUSIVE_KEY, FORGOTTEN, FULL_MARK_KEY, MARKED_KEY,
+    OCCURRENCES, RELEASED_KEY, RUNNER, RecordedLease, RecordedNote, RecordedServer, Recording,
+    SHARED_KEY, hold_token,
 };
 
 /// The hosts of the two sidecars. The first has the separators of the stored formats.
@@ -55,6 +55,9 @@ pub(crate) async fn record<S: RecordedServer>(server: &S) -> Recording {
     scene.run(&first, AHEAD_KEY, &[]);
     for occurrence in OCCURRENCES.into_iter().chain([FORGOTTEN]) {
         scene.run(&first, MARKED_KEY, &["--once-for", occurrence]);
+    }
+    for number in 0..MAX_OCCURRENCES {
+        scene.run(&first, FULL_MARK_KEY, &["--once-for", &number.to_string()]);
     }
     let url = first.url();
     run_other_pawl(&[
@@ -105,6 +108,7 @@ pub(crate) async fn record<S: RecordedServer>(server: &S) -> Recording {
         waiter,
         last_tokens: scene.last_tokens,
         has_forgotten: true,
+        full_mark_size: Some(MAX_OCCURRENCES),
         values: server.dump().await,
     }
 }

@@ -32,6 +32,8 @@ pub(crate) struct Recording {
     /// Whether the mark's newest occurrence was forgotten after its run.
     #[serde(default)]
     pub(super) has_forgotten: bool,
+    /// How many occurrences the full mark lists, if the scene had one.
+    pub(super) full_mark_size: Option<usize>,
     pub(crate) values: RawValues,
 }
 
