@@ -6,9 +6,17 @@
 //! after one visit, and a server that cannot grant, such as a replica, refuses the write.
 //!
 //! The open connections then read the new nonce. One that finds another leads to a server that has
-//! left the address, such as a former primary, so the backend reconnects.
+//! left the address, such as a former primary, so the backend reconnects. The next visit uses that
+//! main connection. Otherwise a round-robin balancer could send every visit to one server, and
+//! every reconnect to the other.
 
-use std::{sync::Arc, time::Duration};
+use std::{
+    sync::{
+        Arc,
+        atomic::{AtomicBool, Ordering},
+    },
+    time::Duration,
+};
 
 use parking_lot::Mutex;
 use pawl_lock::{BackendError, backend::Finding};
@@ -36,6 +44,8 @@ pub(super) struct AddressVisits {
     nonce_key: String,
     /// When the next visit is due. `None` for Sentinels and clusters, which name each server.
     due_at: Mutex<Option<Instant>>,
+    /// Whether the last visit has made the backend leave its server.
+    has_left_server: AtomicBool,
 }
 
 impl AddressVisits {
@@ -52,6 +62,7 @@ impl AddressVisits {
             detector,
             nonce_key: format!("pawl:{{{scope}|}}:n:{sidecar_id:016x}"),
             due_at: Mutex::new(due_at),
+            has_left_server: AtomicBool::new(false),
         }
     }
 
@@ -86,6 +97,7 @@ impl RedisBackend {
                             server = %self.manager.endpoint().name(),
                             "reconnecting, because the address now leads to another Redis server"
                         );
+                        visits.has_left_server.store(true, Ordering::Relaxed);
                         self.reconnect();
                     }
                 }
@@ -101,8 +113,9 @@ impl RedisBackend {
 
     /// Swaps the nonce on a new connection.
     async fn visit(&self) -> Result<Visit, BackendError> {
+        let has_left_server = self.visits.has_left_server.swap(false, Ordering::Relaxed);
         let connection = match self.manager.current() {
-            Some(main) if main.age() < NEW_CONNECTION_AGE => main,
+            Some(main) if has_left_server || main.age() < NEW_CONNECTION_AGE => main,
             _ => Arc::new(self.manager.endpoint().connect_once().await?),
         };
 

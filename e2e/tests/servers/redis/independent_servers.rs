@@ -21,8 +21,8 @@ use super::fixture::{
     sentinel_config, start_replica, start_server,
 };
 use crate::scenarios::independent_servers::{
-    CHECK_INTERVAL, SharedAddress, assert_policy_is_not_ready, assert_refused_until_clean,
-    check_after, skip_time,
+    CHECK_INTERVAL, SharedAddress, VISIT_INTERVAL, assert_policy_is_not_ready,
+    assert_refused_until_clean, check_after, skip_time,
 };
 
 fn url(port: u16) -> String {
@@ -63,6 +63,26 @@ mod essential {
             })
         })
         .await;
+    }
+
+    /// Each visit reaches B, and the reconnect after it reaches A.
+    #[tokio::test]
+    async fn two_servers_behind_a_round_robin_balancer_are_refused() {
+        let [a, b] = [(); 2].map(|()| start_server(&[]));
+        let address = SharedAddress::start(a.port(), open).await;
+        address.proxy.route_to(&[b.port(), a.port()]);
+
+        let mut verdicts = Vec::new();
+        for _ in 0..3 {
+            verdicts.push(
+                check_after(&address.sidecar, VISIT_INTERVAL)
+                    .await
+                    .is_some(),
+            );
+            // A sidecar that is in use reconnects long before its next check.
+            check_after(&address.sidecar, Duration::ZERO).await;
+        }
+        assert_eq!(verdicts, [false, false, true]);
     }
 
     /// Both times, the promoted server lacks the last nonce. A keeps its `run_id` throughout.
