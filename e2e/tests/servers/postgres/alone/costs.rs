@@ -112,7 +112,10 @@ async fn a_hot_key_behind_a_pooler_moves_quickly_and_in_order() {
         writes <= u64::from(grant_count) * 4 + refreshes,
         "{writes} writes"
     );
-    let limit = Duration::from_secs(1) * grant_count / 50 + stalls.total();
+
+    // Each handover waits for several processes on any core, while the meter sees the stalls of
+    // one thread. A delayed waiter also polls later, as it would for a slow server.
+    let limit = Duration::from_secs(1) * grant_count / 50 + stalls.total() * 2;
     assert!(took <= limit, "{took:?}");
 }
 
