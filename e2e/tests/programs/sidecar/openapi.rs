@@ -1,6 +1,7 @@
 //! Tests `docs/openapi.yaml` with Schemathesis, and with clients that are generated from it.
 
 use std::{
+    collections::HashSet,
     fs,
     path::{Path, PathBuf},
     process::Command,
@@ -36,7 +37,12 @@ fn schemathesis_finds_nothing() {
     let closed_spec = sidecar.temp_dir.path().join("openapi.yaml");
     let text = fs::read_to_string(root.join("docs/openapi.yaml")).unwrap();
     let text = text.replace("additionalProperties: true", "additionalProperties: false");
-    fs::write(&closed_spec, text).unwrap();
+    fs::write(&closed_spec, &text).unwrap();
+    // A link repeats the id of its target.
+    let operations: HashSet<_> = text
+        .lines()
+        .filter_map(|line| line.trim().strip_prefix("operationId: "))
+        .collect();
 
     let output = Command::new(install_from_pypi("schemathesis", SCHEMATHESIS_VERSION))
         .arg("--config-file")
@@ -76,7 +82,7 @@ fn schemathesis_finds_nothing() {
         String::from_utf8_lossy(&output.stderr)
     );
     assert!(
-        stdout.contains("Tested: 14"),
+        stdout.contains(&format!("Tested: {}\n", operations.len())),
         "every operation must be tested: {stdout}"
     );
     assert_eq!(
