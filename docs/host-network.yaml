@@ -9,7 +9,7 @@ spec:
   hostNetwork: true
   initContainers:
     - name: locks
-      image: ghcr.io/pawl-dev/pawl-sidecar:0.1.0
+      image: ghcr.io/pawl-dev/pawl-sidecar:0.2.0
       imagePullPolicy: Never  # Remove this line if the image is in your own registry.
       restartPolicy: Always
       env:

@@ -1,7 +1,7 @@
 openapi: 3.1.1
 info:
   title: Pawl sidecar
-  version: 0.1.0
+  version: 0.2.0
   summary: Distributed locks for the application beside it.
   description: |
     The lock API of `pawl-sidecar`. It listens on `http://127.0.0.1:4600`, `http://[::1]:4600`, and on a Unix socket if

@@ -2,8 +2,8 @@ apiVersion: v2
 name: pawl-demo
 description: A bank that loses money without a lock, and keeps it with Pawl; includes a demo server for each backend
 type: application
-version: 0.1.0
-appVersion: 0.1.0
+version: 0.2.0
+appVersion: 0.2.0
 kubeVersion: ">=1.30.0-0"
 home: https://github.com/pawl-dev/pawl
 icon: https://raw.githubusercontent.com/pawl-dev/pawl/main/docs/icon.svg
@@ -21,7 +21,7 @@ annotations:
   artifacthub.io/license: Apache-2.0
   artifacthub.io/images: |
     - name: pawl-demo
-      image: ghcr.io/pawl-dev/pawl-demo:0.1.0
+      image: ghcr.io/pawl-dev/pawl-demo:0.2.0
       platforms: [linux/amd64, linux/arm64]
   artifacthub.io/changes: |
     - kind: added

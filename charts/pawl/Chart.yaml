@@ -2,8 +2,8 @@ apiVersion: v2
 name: pawl
 description: The Pawl operator, the LockPolicy CRD and the webhook that injects a distributed lock sidecar into pods
 type: application
-version: 0.1.0
-appVersion: 0.1.0
+version: 0.2.0
+appVersion: 0.2.0
 # ValidatingAdmissionPolicy is stable since 1.30; native sidecars are on by default since 1.29.
 kubeVersion: ">=1.30.0-0"
 home: https://github.com/pawl-dev/pawl
@@ -28,10 +28,10 @@ annotations:
   artifacthub.io/operatorCapabilities: Seamless Upgrades
   artifacthub.io/images: |
     - name: pawl-operator
-      image: ghcr.io/pawl-dev/pawl-operator:0.1.0
+      image: ghcr.io/pawl-dev/pawl-operator:0.2.0
       platforms: [linux/amd64, linux/arm64]
     - name: pawl-sidecar
-      image: ghcr.io/pawl-dev/pawl-sidecar:0.1.0
+      image: ghcr.io/pawl-dev/pawl-sidecar:0.2.0
       platforms: [linux/amd64, linux/arm64]
   artifacthub.io/crds: |
     - kind: LockPolicy

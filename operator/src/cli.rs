@@ -26,7 +26,7 @@ pub const PROGRAM: &str = "pawl-operator";
 
 const AFTER_HELP: &str = "\
 The `pawl` chart runs it with arguments such as:
-    pawl-operator --release=pawl --sidecar-image=ghcr.io/pawl-dev/pawl-sidecar:0.1.0
+    pawl-operator --release=pawl --sidecar-image=ghcr.io/pawl-dev/pawl-sidecar:0.2.0
 
 Outside a cluster, it uses KUBECONFIG. All replicas serve the webhook; the one that holds the
 Lease <release>-operator also delivers policies to sidecars and writes their status.
@@ -384,7 +384,7 @@ fn validate_image(text: String) -> Result<String, ConfigError> {
     }
 
     let problem = format!("`{}` is not a valid image reference", text.escape_debug());
-    let remedy = "use an image with a tag or digest, such as ghcr.io/pawl-dev/pawl-sidecar:0.1.0";
+    let remedy = "use an image with a tag or digest, such as ghcr.io/pawl-dev/pawl-sidecar:0.2.0";
     Err(ConfigError::new(IMAGE, problem, remedy))
 }
 
