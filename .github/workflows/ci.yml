@@ -55,7 +55,7 @@ jobs:
           # The test jobs compile the same dependencies.
           cache-key: ${{ startsWith(matrix.run, 'test') && 'test' || matrix.run }}
       - run: make ${{ matrix.run }}
-      - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
+      - uses: actions/upload-artifact@cf430e030ddbb5b0abf93d22962f4752f3646cd9 # v7.0.2
         if: failure()
         with:
           name: logs-${{ strategy.job-index }}

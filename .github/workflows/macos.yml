@@ -45,7 +45,7 @@ jobs:
       - name: Run pawl against a sidecar
         run: cargo test --locked --test smoke
       - run: scripts/package-macos
-      - uses: actions/upload-artifact@bbbca2ddaa5d8feaa63e36b76fdaad77386f024f # v7.0.0
+      - uses: actions/upload-artifact@cf430e030ddbb5b0abf93d22962f4752f3646cd9 # v7.0.2
         with:
           name: macos-files-${{ matrix.architecture }}
           path: target/macos-files/

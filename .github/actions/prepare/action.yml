@@ -9,7 +9,7 @@ runs:
   steps:
     - shell: bash
       run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-    - uses: Swatinem/rust-cache@6323deb102c322ba6fcbdcafc7e3dddab59af2b6 # v2.9.2
+    - uses: Swatinem/rust-cache@d1527c8f67ef9af357290475d4af4b0fab8f12e0 # v2.9.3
       with:
         shared-key: ${{ inputs.cache-key }}
         # Only `main` saves the cache, because caches of pull requests would evict it.
