@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { subscribe, unsubscribe } from "node:diagnostics_channel";
 import { once } from "node:events";
-import type { ClientRequest } from "node:http";
+import { Agent, type ClientRequest } from "node:http";
 import { type AddressInfo, createServer, type Socket } from "node:net";
 import { type TestContext, test } from "node:test";
 import { Client } from "@pawl/client";
@@ -73,6 +73,16 @@ test("a connection is kept where timers are numbers, as in jsdom", async (t) => 
   assert.deepEqual(await locks.holder("k"), HOLDER);
   assert.deepEqual(await locks.holder("k"), HOLDER);
   assert.equal(sockets.length, 1);
+});
+
+test("the application's default limit of sockets does not apply", async (t) => {
+  Object.assign(Agent, { defaultMaxSockets: 1 });
+  t.after(() => Object.assign(Agent, { defaultMaxSockets: Infinity }));
+  const locks = new Client({ url: (await startSidecar(t)).url });
+
+  await using first = await locks.lock("a");
+  await using second = await locks.tryLock("b", { timeoutMs: 5000 });
+  assert.ok(first && second);
 });
 
 test("a tracer that subscribes to node:http sees no lease id", async (t) => {
