@@ -29,6 +29,13 @@ const RUN_KEY = /^(.+):(\d{4}-\d\d-\d\dT[\d:.]+Z)$/s;
 /** The options of every run. */
 export type CoordinatorOptions = LeaseOptions & Pick<OnceOptions, "keepMs">;
 
+/** What `leaseOf` reads of node-cron's `TaskContext`. */
+export interface RunContext {
+  date: Date;
+  task?: { name?: string | undefined } | undefined;
+  execution?: { reason?: string | undefined } | undefined;
+}
+
 /** A run whose task node-cron has been told to start. */
 interface Run {
   lease: Lease;
@@ -42,9 +49,10 @@ interface Run {
  * Each run is a `once` call, with the key `cron/NAME` and the scheduled time as its occurrence. A
  * replica whose clock is behind therefore finds the run done, unless 256 later ones have succeeded.
  *
- * Runs of one task do not overlap. A replica waits for the key for the task's `distributedLease`,
- * and then skips its run. If the runner dies during that wait, the replica takes over. A task that
- * throws counts as done, because node-cron does not tell its coordinator the outcome.
+ * Scheduled runs of one task do not overlap, but `task.execute()` bypasses the coordinator and the
+ * lock. A replica waits for the key for the task's `distributedLease`, and then skips its run. If
+ * the runner dies during that wait, the replica takes over. A task that throws counts as done,
+ * because node-cron does not tell its coordinator the outcome.
  *
  * A run keeps its lease until its task has ended, unless `maxHoldMs` or the policy's
  * `lease.maxHold` limits it. If the process of a background task dies, the run ends without a mark.
@@ -71,12 +79,16 @@ export class PawlCoordinator {
    * @throws {@link InvalidError} if this coordinator did not start the run. That is the case in a
    *   background task, which has its own process, and after a manual `execute()`.
    */
-  leaseOf(context: { date: Date; task?: { name?: string | undefined } | undefined }): Lease {
-    const key = `${context.task?.name}:${context.date.toISOString()}`;
+  leaseOf({ date, task, execution }: RunContext): Lease {
+    const key = `${task?.name}:${date.toISOString()}`;
+    const isManual = execution?.reason === "invoked";
     const run = this.#runs.get(key);
-    if (!run) {
-      const message = `the run ${key} has no lease; schedule its task with distributed: true`;
-      throw new InvalidError(message, "not_held");
+
+    if (!run || isManual) {
+      const remedy = isManual
+        ? `execute() bypasses the lock, so run the job in withLock("cron/${task?.name}", job)`
+        : "its task needs distributed: true and this coordinator, and cannot be a background task";
+      throw new InvalidError(`the run ${key} has no lease; ${remedy}`, "not_held");
     }
     return run.lease;
   }

@@ -103,6 +103,18 @@ test("a process does not start a run again while its lost task still runs", asyn
   await assert.rejects(first.onComplete(RUN), { name: "LostError" });
 });
 
+test("execute() has no lease, and the key that its error names excludes a run", async (t) => {
+  const client = new Client({ sidecar: new MemorySidecar() });
+  const runCoordinator = new PawlCoordinator(client);
+  const options = { name: "backup", distributed: true, runCoordinator };
+  const task = cron.createTask("0 3 * * *", (context) => runCoordinator.leaseOf(context), options);
+  t.after(() => task.destroy());
+
+  const message = /execute\(\) bypasses the lock.*withLock\("cron\/backup"/;
+  await assert.rejects(task.execute(), { code: "not_held", message });
+  assert.equal(await client.withLock("cron/backup", () => runCoordinator.shouldRun(RUN, 0)), false);
+});
+
 test("a run keeps its lease for as long as it takes", async (t) => {
   const { first, second } = setUp();
   assert.equal(await first.shouldRun(RUN, 0), true);
