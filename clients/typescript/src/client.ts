@@ -136,7 +136,7 @@ export class Client implements Disposable {
    * @throws {@link UnavailableError} with the code `not_marked` if the work succeeded, but its mark
    *   is not confirmed. The work may then run again.
    * @throws `InvalidError` with the code `too_many_occurrences` if there is no `keepMs`, and the
-   *   key's last 256 occurrences all ran without it in the last 15 minutes.
+   *   key's last 256 occurrences all ran without it within 15 minutes. That lasts for a day.
    */
   async once<T>(key: string, work: Work<T>, options: OnceOptions): Promise<OnceResult<T>> {
     try {

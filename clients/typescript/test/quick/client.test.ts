@@ -120,7 +120,7 @@ test("a Date names the same occurrence as in other languages", async () => {
   assert.deepEqual(await run("2027-01-31T03:00:00Z"), { ran: false });
 });
 
-test("a burst is refused for 15 minutes, and a run lasts a century", async (t) => {
+test("a burst is refused for a day, and a run lasts a century", async (t) => {
   const { locks } = setUp();
   let elapsedMs = 0;
   t.mock.method(performance, "now", () => elapsedMs);
@@ -130,10 +130,13 @@ test("a burst is refused for 15 minutes, and a run lasts a century", async (t) =
     await run(number);
     elapsedMs += 1000;
   }
-  await assert.rejects(run(256), { code: "too_many_occurrences", retryAfterMs: 900_000 - 256_000 });
+  elapsedMs = 86_399_000;
+  await assert.rejects(run(256), { code: "too_many_occurrences", retryAfterMs: 1000 });
 
-  elapsedMs = 900_000;
+  // After the first of these runs, the mark spans more than 15 minutes.
+  elapsedMs = 86_400_000;
   assert.equal((await run(256)).ran, true);
+  assert.equal((await run(257)).ran, true);
   for (const ran of [false, true]) {
     elapsedMs += 99 * 365 * 86_400_000;
     assert.equal((await run(256)).ran, ran);
