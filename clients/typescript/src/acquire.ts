@@ -1,6 +1,6 @@
 /** Acquires a lease, and retries while the sidecar is unavailable. */
 
-import { InvalidError, UnavailableError } from "./errors.js";
+import { InvalidError, timeLeftInPause, UnavailableError } from "./errors.js";
 import { StreamLease } from "./lease.js";
 import { debug } from "./log.js";
 import type { AcquireRequest } from "./request.js";
@@ -38,13 +38,15 @@ export async function acquire(
 
       // Time in the queue is not part of an outage, so a caller that has waited for hours still
       // survives a restart of the sidecar.
-      const failedAt = stream && performance.now() < waitUntil ? stream.lastReceived : startedAt;
+      const isWaiting = performance.now() < waitUntil;
+      const failedAt = stream && isWaiting ? stream.lastReceived : startedAt;
       if (giveUpAt === undefined || failedAt - startedAt > retryForMs) {
         giveUpAt = failedAt + retryForMs;
         delayMs = INITIAL_RETRY_DELAY_MS;
       }
 
-      if (performance.now() >= giveUpAt) {
+      const pauseMs = isWaiting || request.skipIfHeld ? undefined : timeLeftInPause(error);
+      if (performance.now() + (pauseMs ?? 0) >= giveUpAt) {
         throw error;
       }
       debug("retrying the acquire of %s: %s", request.keys.join(", "), error.message);

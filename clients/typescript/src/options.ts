@@ -18,8 +18,9 @@ export interface ClientOptions {
   /** The file with the bearer token. Default: `PAWL_TOKEN_FILE`, or else none. */
   tokenFile?: string | undefined;
   /**
-   * How long an acquire is retried during an outage, even if its `waitMs` is shorter. Default: 10 s,
-   * or 0 with a test double. It does not apply to `tryLock`.
+   * How long an acquire is retried during an outage, even if its `waitMs` is shorter, unless a
+   * recovery pause outlasts both. Default: 10 s, or 0 with a test double. It does not apply to
+   * `tryLock`.
    */
   retryForMs?: number | undefined;
 }
