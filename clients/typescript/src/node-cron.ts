@@ -12,11 +12,11 @@
 
 import { takeBackgroundRun, watchBackgroundRuns } from "./background-runs.js";
 import type { Client, OnceResult } from "./client.js";
-import { HeldError, InvalidError } from "./errors.js";
+import { HeldError, InvalidError, timeLeftInPause } from "./errors.js";
 import type { Lease, Work } from "./lease.js";
 import { MAX_KEEP_MS } from "./limits.js";
 import type { LeaseOptions, OnceOptions } from "./options.js";
-import { MAX_TIMER_MS } from "./time.js";
+import { MAX_TIMER_MS, sleep } from "./time.js";
 
 /** A task watches no signal, so its lease has to outlast a short outage of the backend. */
 const DEFAULT_TTL_MS = 60_000;
@@ -54,6 +54,9 @@ interface Run {
  * the runner dies during that wait, the replica takes over. A task that throws counts as done,
  * because node-cron does not tell its coordinator the outcome.
  *
+ * If the wait ends in a recovery pause, the replica waits out the pause, and then tries once more.
+ * It skips the run instead if the task's next time comes first, or if it is a background task.
+ *
  * A run keeps its lease until its task has ended, unless `maxHoldMs` or the policy's
  * `lease.maxHold` limits it. If the process of a background task dies, the run ends without a mark.
  *
@@ -64,6 +67,8 @@ export class PawlCoordinator {
   readonly #client: Client;
   readonly #options: CoordinatorOptions;
   readonly #runs = new Map<string, Run>();
+  /** For each task that is waiting, what its next tick aborts. */
+  readonly #latestTicks = new Map<string, AbortController>();
 
   /** The options apply to every run. Abort their `signal` at shutdown, to end the waits. */
   constructor(client: Client, options: CoordinatorOptions = {}) {
@@ -112,9 +117,40 @@ export class PawlCoordinator {
     try {
       const cancel = gone ? AbortSignal.any([wait.signal, gone]) : wait.signal;
       const options = { ...this.#options, occurrence: new Date(time), waitMs, signal: cancel };
-      return await this.#start(key, name, options, gone);
+      const start = () => this.#start(key, name, options, gone);
+      return await (gone ? start() : this.#retryAfterPause(name, start, cancel));
     } finally {
       signal?.removeEventListener("abort", endWait);
+    }
+  }
+
+  /** Calls `start` again when a recovery pause has ended, unless the task has had a newer tick. */
+  async #retryAfterPause(
+    name: string,
+    start: () => Promise<boolean>,
+    signal: AbortSignal,
+  ): Promise<boolean> {
+    const tick = new AbortController();
+    this.#latestTicks.get(name)?.abort();
+    this.#latestTicks.set(name, tick);
+
+    try {
+      return await start();
+    } catch (error) {
+      const pauseMs = timeLeftInPause(error);
+      if (pauseMs === undefined) {
+        throw error;
+      }
+
+      // node-cron logs why the run is skipped, which after a newer tick is the pause.
+      await sleep(pauseMs, AbortSignal.any([signal, tick.signal])).catch(() => {
+        throw signal.aborted ? signal.reason : error;
+      });
+      return await start();
+    } finally {
+      if (!tick.signal.aborted) {
+        this.#latestTicks.delete(name);
+      }
     }
   }
 

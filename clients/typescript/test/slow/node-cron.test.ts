@@ -1,5 +1,5 @@
 import assert from "node:assert/strict";
-import { spawn } from "node:child_process";
+import { execFileSync, spawn } from "node:child_process";
 import { once } from "node:events";
 import { readFileSync, writeFileSync } from "node:fs";
 import { join } from "node:path";
@@ -7,7 +7,7 @@ import { createInterface } from "node:readline";
 import { type TestContext, test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 import { fileURLToPath } from "node:url";
-import { Client } from "@pawl/client";
+import { Client, UnavailableError } from "@pawl/client";
 import { PawlCoordinator } from "@pawl/client/node-cron";
 import { MemorySidecar } from "@pawl/client/testing";
 import cron from "node-cron";
@@ -31,6 +31,14 @@ function setUp() {
   const sidecar = new MemorySidecar();
   const create = () => new PawlCoordinator(new Client({ sidecar }));
   return { sidecar, first: create(), second: create() };
+}
+
+/** Returns the process and the socket of a new Redis, and a policy's backend for it. */
+function startRedis(t: TestContext, settings: object = {}) {
+  const socket = join(temporaryDirectory(t), "redis.sock");
+  const redis = spawn("redis-server", ["--port", "0", "--unixsocket", socket, "--save", ""]);
+  t.after(() => redis.kill("SIGKILL"));
+  return { redis, socket, backend: { redis: { url: `unix://${socket}`, ...settings } } };
 }
 
 test("replicas whose clocks differ by 3 s run each scheduled time once", async (t) => {
@@ -206,6 +214,53 @@ test("an outage is an error, and not another replica's run", async () => {
   await assert.rejects(first.shouldRun(RUN, 0), { name: "UnavailableError" });
 });
 
+test("a run waits out the recovery pause of a Redis that has lost its data", async (t) => {
+  const { socket, backend } = startRedis(t);
+  const { url } = await startSidecar(t, { backend, lease: { ttl: "5s", maxTtl: "5s" } });
+  const client = new Client({ url, retryForMs: 500 });
+
+  execFileSync("redis-cli", ["-s", socket, "flushall"]);
+  await assert.rejects(client.lock("k", { waitMs: 100 }), { code: "backend_recovering" });
+
+  const coordinator = new PawlCoordinator(client);
+  assert.equal(await coordinator.shouldRun(RUN, 100), true);
+  await coordinator.onComplete(RUN);
+});
+
+/** Returns a coordinator whose calls all end in a recovery pause, and those calls. */
+function setUpPause(t: TestContext, retryAfterMs: number, signal?: AbortSignal) {
+  const client = new Client({ sidecar: new MemorySidecar() });
+  const pause = new UnavailableError("paused", "backend_recovering", { retryAfterMs });
+  const calls = t.mock.method(client, "once", () => Promise.reject(pause)).mock;
+  return { coordinator: new PawlCoordinator(client, { signal }), calls, pause };
+}
+
+test("a run tries only once more after a pause, with its whole wait", async (t) => {
+  const { coordinator, calls, pause } = setUpPause(t, 50);
+  await assert.rejects(coordinator.shouldRun(RUN, 30_000), pause);
+
+  const waits = calls.calls.map((call) => call.arguments[2]?.waitMs);
+  assert.deepEqual(waits, [30_000, 30_000]);
+});
+
+test("only the newest tick of each task waits out a pause, until the signal", async (t) => {
+  const shutdown = new AbortController();
+  const { coordinator, calls, pause } = setUpPause(t, 600_000, shutdown.signal);
+  const tick = (name: string, second: number) =>
+    coordinator.shouldRun(`${name}:${new Date(+DATE + 1000 * second).toISOString()}`, 0);
+
+  // The next tick comes during the wait of the first one, and during the pause of the second.
+  const [other, first, second] = [tick("other", 0), tick("poll", 0), tick("poll", 1)];
+  await assert.rejects(first, pause);
+  await setTimeout(20);
+  const third = tick("poll", 2);
+  await assert.rejects(second, pause);
+
+  shutdown.abort();
+  await Promise.all([other, third].map((run) => assert.rejects(run, { name: "AbortError" })));
+  assert.equal(calls.callCount(), 4);
+});
+
 for (const [limit, spec, options, ttlMs] of [
   ["nothing", {}, {}, 60_000],
   ["maxTtl", { lease: { maxTtl: "28s" } }, {}, 28_000],
@@ -255,10 +310,7 @@ test("a ttl that the user has set is not lowered", async (t) => {
 });
 
 test("a run survives a Redis that is frozen for 12 s", async (t) => {
-  const socket = join(temporaryDirectory(t), "redis.sock");
-  const redis = spawn("redis-server", ["--port", "0", "--unixsocket", socket, "--save", ""]);
-  t.after(() => redis.kill("SIGKILL"));
-  const backend = { redis: { url: `unix://${socket}`, recoveryPause: "Disabled" } };
+  const { redis, backend } = startRedis(t, { recoveryPause: "Disabled" });
   const replica = async () => {
     const { url } = await startSidecar(t, { backend });
     return new PawlCoordinator(new Client({ url }));
