@@ -171,6 +171,10 @@ function describe(error: Error): object {
   };
 }
 
+// Node.js would print no level for a warning that is an error.
+process.removeAllListeners("warning");
+process.on("warning", ({ message }) => console.error(`WARNING: ${message}`));
+
 createInterface({ input: process.stdin }).on("line", (line) => {
   const command: Command = JSON.parse(line);
   const call = { cancellation: new AbortController() };

@@ -121,6 +121,10 @@ async function waitForGrant(stream: Stream, request: AcquireRequest): Promise<Gr
       signal?.throwIfAborted();
 
       const event = stream.next();
+      if (event) {
+        request.onEvent?.(event);
+      }
+
       switch (event?.type) {
         case "waiting":
           if (event.failure && isTry) {

@@ -11,6 +11,7 @@ import {
 } from "./errors.js";
 import { HttpTransport } from "./http.js";
 import type { Lease, Work } from "./lease.js";
+import { MissingPolicy } from "./missing-policy.js";
 import { enclose, selectOuter } from "./nesting.js";
 import type {
   ClientOptions,
@@ -154,13 +155,16 @@ export class Client implements Disposable {
   /**
    * Campaigns for a key, and runs the work in each term.
    *
-   * A loss or an outage leads to the next campaign, but only when the work has ended. If the work
-   * ends while it still leads, the key is released, and this call ends as the work did. `signal`
-   * ends only a campaign, so let the work watch it too in order to step down.
+   * A loss or an outage leads to the next campaign, but only when the work has ended. So does a
+   * policy that was deleted or is yet to come. If the work ends while it still leads, the key is
+   * released, and this call ends as the work did. `signal` ends only a campaign, so let the work
+   * watch it too in order to step down.
    */
   async lead<T>(key: string, work: Work<T>, options: LeadOptions = {}): Promise<T> {
     const request = buildRequest("lead", this.#policy, key, options);
     const { signal, onError = (error) => process.emitWarning(error) } = options;
+    const missingPolicy = new MissingPolicy();
+    request.onEvent = (event) => missingPolicy.observe(event);
 
     while (true) {
       let lease: ScopedLease | undefined;
@@ -170,10 +174,13 @@ export class Client implements Disposable {
       } catch (error) {
         // The work may fail because of another lock, which is an error like any other.
         const isFromWork = lease && !lease.loss;
-        if (isFromWork || !(error instanceof LostError || error instanceof UnavailableError)) {
+        if (!isFromWork && (error instanceof LostError || error instanceof UnavailableError)) {
+          onError(error);
+        } else if (!lease && missingPolicy.explains(error)) {
+          missingPolicy.report(error, onError);
+        } else {
           throw error;
         }
-        onError(error);
       }
 
       await sleep(CAMPAIGN_DELAY_MS, signal);

@@ -107,8 +107,8 @@ export interface OnceOptions extends LeaseOptions {
 /** The options of `lead`. */
 export interface LeadOptions extends PermitOptions {
   /**
-   * Receives each loss or outage that leads to a new campaign. If it throws, `lead` rejects with
-   * that error. Default: `process.emitWarning`.
+   * Receives each loss or outage that leads to a new campaign, and once that the policy is missing.
+   * If it throws, `lead` rejects with that error. Default: `process.emitWarning`.
    */
   onError?: ((error: LostError | UnavailableError) => void) | undefined;
 }

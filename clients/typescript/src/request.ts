@@ -3,6 +3,7 @@
 import { inspect, types } from "node:util";
 import { InvalidError } from "./errors.js";
 import type { LockOptions, OnceOptions, TryLockOptions } from "./options.js";
+import type { StreamEvent } from "./transport.js";
 
 /** The longest duration that the API can express. */
 export const MAX_DURATION_MS = 99_999 * 3_600_000;
@@ -27,6 +28,8 @@ export interface AcquireRequest extends LockOptions, TryLockOptions, OnceOptions
   isOnce: boolean;
   isTry: boolean;
   occurrence: string | undefined;
+  /** Is called with each event up to the grant, also those of attempts that are retried. */
+  onEvent?: (event: StreamEvent) => void;
 }
 
 /** Validates what the sidecar cannot validate, because it would not reach it intact. */

@@ -199,7 +199,9 @@ export function decodeError(status: number, body: string): Error {
   if (status === 408 || status === 429 || status >= 500) {
     return new UnavailableError(detail, code, options);
   }
-  return new InvalidError(detail, code, problem.field, problem.maxMs, options);
+
+  const { field, maxMs, policies } = problem;
+  return new InvalidError(detail, code, field, maxMs, { ...options, policies });
 }
 
 interface Problem {
@@ -207,6 +209,7 @@ interface Problem {
   detail?: string;
   field?: string;
   maxMs?: number;
+  policies?: string[];
   reason?: string;
   retryAfterMs?: number;
   holder?: { owner: string; fencingToken?: number } | null;
