@@ -21,6 +21,7 @@ OPTIONS = {
     "permits": "permits",
     "occurrence": "occurrence",
     "skipIfHeld": "skip_if_held",
+    "renewByClient": "renew_by_client",
     "url": "url",
     "tokenFile": "token_file",
     "waitMs": "wait",

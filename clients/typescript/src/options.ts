@@ -107,6 +107,13 @@ export interface OnceOptions extends LeaseOptions {
 /** The options of `lead`. */
 export interface LeadOptions extends PermitOptions {
   /**
+   * Lets this event loop renew the lease instead of the sidecar. A leader whose process is stopped
+   * or whose event loop is blocked is then replaced after a ttl, but not one that awaits forever. A
+   * leader that wakes up may work beside its successor until its next `check`, so it needs the
+   * fencing token.
+   */
+  renewByClient?: boolean | undefined;
+  /**
    * Receives each loss or outage that leads to a new campaign, and once that the policy is missing.
    * If it throws, `lead` rejects with that error. Default: `process.emitWarning`.
    */

@@ -2,7 +2,7 @@
 
 import { inspect, types } from "node:util";
 import { InvalidError } from "./errors.js";
-import type { LockOptions, OnceOptions, TryLockOptions } from "./options.js";
+import type { LeadOptions, LockOptions, OnceOptions, TryLockOptions } from "./options.js";
 import type { StreamEvent } from "./transport.js";
 
 /** The longest duration that the API can express. */
@@ -15,14 +15,14 @@ const OPTIONS = {
   withLock: [...MODE_OPTIONS, "waitMs"],
   tryLock: [...MODE_OPTIONS, "timeoutMs"],
   once: [...LEASE_OPTIONS, "occurrence", "keepMs", "waitMs", "skipIfHeld"],
-  lead: [...LEASE_OPTIONS, "permits", "onError"],
+  lead: [...LEASE_OPTIONS, "permits", "renewByClient", "onError"],
   holder: ["policy"],
 };
 
 export type Operation = keyof typeof OPTIONS;
 
 /** A validated acquire. Its `waitMs` is absent only with `skipIfHeld`. */
-export interface AcquireRequest extends LockOptions, TryLockOptions, OnceOptions {
+export interface AcquireRequest extends LockOptions, TryLockOptions, OnceOptions, LeadOptions {
   policy: string;
   keys: readonly [string, ...string[]];
   isOnce: boolean;
@@ -37,7 +37,7 @@ export function buildRequest(
   operation: Operation,
   defaultPolicy: string,
   key: string | readonly string[],
-  options: LockOptions & TryLockOptions & OnceOptions,
+  options: LockOptions & TryLockOptions & OnceOptions & LeadOptions,
 ): AcquireRequest {
   checkOptionNames(operation, options, OPTIONS[operation]);
   if (options.reentrant && options.permits !== undefined) {
@@ -63,6 +63,7 @@ export function buildRequest(
     shared: options.shared,
     reentrant: options.reentrant,
     permits: toPermits(options.permits),
+    renewByClient: options.renewByClient,
     owner: options.owner,
     signal: options.signal,
     occurrence: toOccurrence(options.occurrence),

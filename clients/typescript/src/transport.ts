@@ -84,6 +84,9 @@ export abstract class Stream {
   /** Receives what the event loop has not delivered yet. Never blocks, and never throws. */
   abstract readPending(): void;
 
+  /** Sends one renewal of the granted lease, whose request has `renewByClient`. */
+  abstract renew(timeoutMs: number, signal: AbortSignal): Promise<void>;
+
   /** Releases the granted lease. A mark gets a single attempt, because the caller retries it. */
   abstract release(kind: ReleaseKind, timeoutMs: number): Promise<void>;
 

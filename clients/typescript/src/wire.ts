@@ -47,11 +47,16 @@ export function encodeAcquire(request: AcquireRequest): { path: string; body: st
     minHold: formatDuration(request.minHoldMs),
     occurrence: request.occurrence,
     keep: formatDuration(request.keepMs),
-    // The policy's default may be manual renewal, which this client does not do.
-    renew: "auto",
+    // The policy's default may be either.
+    renew: request.renewByClient ? "manual" : "auto",
     notice: NOTICE,
   });
   return { path: `/v1/${segments.map(encodeURIComponent).join("/")}`, body };
+}
+
+/** Returns the path of a renewal. */
+export function encodeRenewal(leaseId: string): string {
+  return `/v1/leases/${encodeURIComponent(leaseId)}/renew`;
 }
 
 /** Returns the path and the query of a release. */

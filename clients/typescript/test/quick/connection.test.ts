@@ -7,7 +7,7 @@ import { Agent, type ClientRequest } from "node:http";
 import { type AddressInfo, createServer, type Socket } from "node:net";
 import { type TestContext, test } from "node:test";
 import { Client } from "@pawl/client";
-import { startSidecar } from "../sidecar.ts";
+import { startSidecar, waitUntil } from "../sidecar.ts";
 
 const STATE = JSON.stringify({ held: true, owner: "zoë", fencingToken: 7, holders: [] });
 const HOLDER = { owner: "zoë", token: 7 };
@@ -101,4 +101,9 @@ test("a tracer that subscribes to node:http sees no lease id", async (t) => {
   assert.equal((await run()).ran, true);
   assert.equal((await run()).ran, false);
   assert.deepEqual([...paths], ["/v1/once/-/k", "/v1/leases/REDACTED"]);
+
+  const describe = () => `a renewal among ${[...paths]}`;
+  const awaitRenewal = () => waitUntil(() => paths.has("/v1/leases/REDACTED/renew"), describe);
+  await locks.lead("k", awaitRenewal, { renewByClient: true, ttlMs: 3000 });
+  assert.equal(paths.size, 4);
 });

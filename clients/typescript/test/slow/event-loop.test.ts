@@ -6,7 +6,7 @@ import { once } from "node:events";
 import { test } from "node:test";
 import { setTimeout } from "node:timers/promises";
 import { Worker } from "node:worker_threads";
-import { Client } from "@pawl/client";
+import { Client, type Lease } from "@pawl/client";
 import { block, startSidecar } from "../sidecar.ts";
 
 const TTL_MS = 2000;
@@ -40,6 +40,24 @@ for (const url of ["url", "unixUrl"] as const) {
     assert.ok(lease);
   });
 }
+
+test("with renewByClient, a leader survives a short block, but not a long one", async (t) => {
+  const locks = new Client({ url: (await startSidecar(t)).url });
+  const onError = (error: Error) => assert.fail(error);
+  let remainingMs: number | undefined;
+
+  const work = async (lease: Lease) => {
+    block(TTL_MS / 4);
+    await setTimeout(TTL_MS);
+    lease.check();
+
+    block(1.5 * TTL_MS);
+    remainingMs = lease.remainingMs();
+  };
+  const leader = locks.lead("k", work, { renewByClient: true, ttlMs: TTL_MS, onError });
+  await assert.rejects(leader, { name: "LostError", reason: "not_renewed" });
+  assert.equal(remainingMs, 0);
+});
 
 test("the deadline's timer reads pending renewals before it reports a loss", async (t) => {
   const locks = new Client({ url: (await startSidecar(t)).url });
