@@ -1,6 +1,6 @@
 //! Names the occurrence of a run, for `--once-per` and `--once-for`.
 
-use std::{env, fs, io::ErrorKind, path::PathBuf};
+use std::{env, fs, io::ErrorKind, path::PathBuf, time::Duration};
 
 use jiff::{SignedDuration, tz::TimeZone};
 use pawl_lock::{Occurrence, invisible::StrayCharacter};
@@ -25,6 +25,19 @@ pub(super) enum Period {
 }
 
 impl Period {
+    /// Returns the shortest time for which a success is remembered. One period would not suffice,
+    /// because the period ends later on a host whose clock is behind.
+    pub(super) fn min_keep(self) -> Duration {
+        let period = match self {
+            Self::Minute => Duration::from_mins(1),
+            Self::Hour => Duration::from_hours(1),
+            Self::Day => Duration::from_hours(24),
+            Self::Week => Duration::from_hours(7 * 24),
+            Self::Month => Duration::from_hours(31 * 24),
+        };
+        2 * period
+    }
+
     /// Returns the name of the period that contains the present.
     pub(super) fn current(self) -> Result<Occurrence, CliError> {
         // Local hours repeat when summer time ends, so minutes and hours are named in UTC. The

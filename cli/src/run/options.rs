@@ -40,7 +40,7 @@ pub(crate) struct RunOptions {
     #[arg(long = "once-for", value_name = "NAME", value_parser = occurrence::parse_name, group = "once")]
     pub(super) occurrence: Option<Occurrence>,
     /// How long --once-per and --once-for remember a success, if it stays among the key's last
-    /// 256. At most 400d. Without this option, a century
+    /// 256. At most 400d. --once-per raises it to two periods. Without this option, a century
     #[arg(long, value_name = "DURATION", value_parser = duration::parse, requires = "once")]
     pub(super) keep: Option<Duration>,
     /// Send the stop signal after this long, KILL after --kill-after, and exit with 124
@@ -185,6 +185,7 @@ impl RunOptions {
     pub(super) fn resolve_occurrence(&mut self) -> Result<(), CliError> {
         if let Some(period) = self.once_per {
             self.occurrence = Some(period.current()?);
+            self.keep = self.keep.map(|keep| keep.max(period.min_keep()));
         }
 
         let line = self

@@ -4,8 +4,8 @@ use std::{net::TcpListener, time::Duration};
 
 use pawl_fixtures::{
     cli::{
-        CliFixture, EXIT_BUSY, EXIT_LOST, EXIT_UNAVAILABLE, WORK_SCRIPT, now, parse_pid,
-        process_state,
+        CliFixture, EXIT_BUSY, EXIT_LOST, EXIT_UNAVAILABLE, EXIT_USAGE, WORK_SCRIPT, now,
+        parse_pid, process_state,
     },
     wait::wait_until,
 };
@@ -180,6 +180,35 @@ fn a_mark_expires_after_the_keep_duration() {
     });
 
     assert!(now() >= start + Duration::from_secs(1));
+}
+
+#[test]
+fn once_per_raises_only_a_keep_that_is_shorter_than_two_periods() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+
+    for period in ["minute", "hour", "day", "week", "month"] {
+        let options = format!("--once-per {period} --keep 1s {period}");
+        fixture
+            .run(&options, "printf %s $PAWL_OCCURRENCE > $PAWL_KEY")
+            .assert_exit(0);
+    }
+    fixture
+        .run("--once-for v1 --keep 1s k", "true")
+        .assert_exit(0);
+    wait_until("a later mark expires", || {
+        let mut who = fixture.pawl("who --occurrence v1 k");
+        who.wait_for_exit().code() == Some(1)
+    });
+
+    for period in ["minute", "hour", "day", "week", "month"] {
+        let name = fixture.read(period);
+        fixture
+            .pawl(&format!("who --occurrence {name} {period}"))
+            .assert_exit(0);
+    }
+    fixture
+        .run("--once-per day --keep 401d k", "true")
+        .assert_exit_with(EXIT_USAGE, "longer than 400d");
 }
 
 #[test]
