@@ -51,7 +51,13 @@ pub(super) fn entry(grant: &GrantedPayload) -> String {
 
 /// Returns whether a run under the lease with this entry has started this process.
 pub(super) fn is_inside(entry: &str) -> bool {
-    env::var(VARIABLE).is_ok_and(|enclosing| enclosing.split(' ').any(|other| other == entry))
+    depth(entry) > 0
+}
+
+/// Returns how many runs under the lease with this entry enclose this process.
+pub(super) fn depth(entry: &str) -> usize {
+    let enclosing = env::var(VARIABLE).unwrap_or_default();
+    enclosing.split(' ').filter(|other| *other == entry).count()
 }
 
 /// Fails if enclosing runs hold the key, or all of its permits. This includes shared locks, because

@@ -54,6 +54,23 @@ fn steps_share_one_lease_until_its_release() {
 }
 
 #[test]
+fn only_a_step_that_starts_beside_another_says_so() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    let lease = fixture.acquire("", ARGS);
+    let nested = "pawl run --lease -- pawl run --lease -- true";
+    assert_eq!(lease.step(nested).assert_exit(0), "");
+
+    let mut first = lease.start_work("");
+    let output = lease.step("true").assert_exit(0);
+    assert!(output.contains("beside other steps"), "{output}");
+    assert!(output.ends_with("still running: 1\n"), "{output}");
+
+    fixture.touch("go");
+    assert_eq!(first.assert_exit(0), "");
+    assert_eq!(lease.step("true").assert_exit(0), "");
+}
+
+#[test]
 fn a_released_lease_starts_no_step_and_does_not_release_its_successor() {
     let (fixture, _sidecar) = CliFixture::with_sidecar();
     let stale = fixture.acquire("", ARGS);

@@ -177,6 +177,7 @@ pub(in crate::run) fn run_holder(args: impl Iterator<Item = OsString>) -> Result
             is_exclusive: !options.lock.shared && options.lock.permits.is_none(),
             max_hold: acquire.max_hold,
             time_limit: grant.time_limit,
+            earlier_steps: 0,
         };
 
         caller.is_granted.store(true, Ordering::SeqCst);

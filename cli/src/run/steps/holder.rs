@@ -201,6 +201,7 @@ impl<'a> Holder<'a> {
             Request::StartStep { is_nested } => match self.refusal(is_nested && has_steps) {
                 Some(reason) => Response::Refused(reason),
                 None => {
+                    self.ticket.earlier_steps = self.running_steps();
                     self.clients[client].is_running_step = true;
                     fds.push(self.grant.stream.socket());
                     fds.extend(self.sidecar.private.as_ref().map(PrivateSidecar::keepalive));

@@ -59,6 +59,9 @@ pub(super) struct StepTicket {
     pub(super) is_exclusive: bool,
     pub(super) max_hold: Duration,
     pub(super) time_limit: Option<StopSchedule>,
+    /// How many steps were running when this one started, including those that enclose it.
+    #[serde(default)]
+    pub(super) earlier_steps: usize,
 }
 
 /// A connection on which the holder has responded.

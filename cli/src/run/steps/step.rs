@@ -20,7 +20,8 @@ use crate::{
         channel::Channel,
         command::CommandExit,
         guard::{GuardStatus, LockLoss},
-        options::{CommandOptions, LockOptions},
+        nesting,
+        options::{self, CommandOptions, LockOptions},
         platform, repeat_fatal_signal,
         signals::SignalQueue,
         supervise,
@@ -62,6 +63,8 @@ pub(crate) fn run_step(options: StepOptions) -> Result<u8, CliError> {
         }
     };
 
+    warn_of_other_steps(&ticket);
+
     let key = ticket.payload.key.clone();
     let mut step = RunningStep {
         holder: holder.channel,
@@ -76,6 +79,18 @@ pub(crate) fn run_step(options: StepOptions) -> Result<u8, CliError> {
     result
         .map(CommandExit::code)
         .map_err(|error| error.with_key(&key))
+}
+
+/// Warns of the running steps that do not enclose this one. Steps may overlap on purpose, but a CI
+/// runner also starts the next step when it has given up on one that it could not end.
+fn warn_of_other_steps(ticket: &StepTicket) {
+    let enclosing = nesting::depth(&nesting::entry(&ticket.payload));
+    if let count @ 1.. = ticket.earlier_steps.saturating_sub(enclosing) {
+        options::warn(format_args!(
+            "this step runs beside other steps of the same lease, which the lock does not keep \
+             apart; still running: {count}"
+        ));
+    }
 }
 
 /// A step that the holder counts as running.
