@@ -57,7 +57,7 @@ pub(crate) struct AcquireOptions {
     /// step that is running then gets its stop signal, and exits with 124
     #[arg(long, value_name = "DURATION", value_parser = time_limit::parse)]
     max_hold: Duration,
-    /// How long after --max-hold a step that is still running gets KILL
+    /// How long after --max-hold or `pawl release --stop` a step that is still running gets KILL
     #[arg(long, default_value = options::DEFAULT_KILL_AFTER, value_name = "DURATION", value_parser = duration::parse)]
     kill_after: Duration,
     #[command(flatten)]

@@ -134,10 +134,13 @@ fn check_recipe(recipe: Recipe, group_signals: &[Signal]) {
     assert!(deployment.start_job(SHELLS[0]).finish(0));
 }
 
-fn check_main_recipe(page: &str, text: &str) {
+fn find_recipe(page: &str, text: &str) -> Recipe {
     let is_meant = |recipe: &Recipe| recipe.page == page && recipe.contains(text);
-    let recipe = all_recipes().into_iter().find(is_meant).unwrap();
-    check_recipe(recipe, &[Signal::INT]);
+    all_recipes().into_iter().find(is_meant).unwrap()
+}
+
+fn check_main_recipe(page: &str, text: &str) {
+    check_recipe(find_recipe(page, text), &[Signal::INT]);
 }
 
 #[test]
@@ -148,6 +151,22 @@ fn a_cancelled_deploy_stops() {
 #[test]
 fn a_cancelled_workflow_stops_and_frees_its_key() {
     check_main_recipe(CI_PAGE, "pawl acquire");
+}
+
+#[test]
+fn a_workflow_ends_a_slow_command_before_its_next_step() {
+    let mut recipe = find_recipe(CI_PAGE, "pawl acquire");
+    for step in &mut recipe.steps {
+        step.run = step.run.replace(" 20m ", " 2s ");
+    }
+    let deployment = Deployment::start(recipe);
+    let mut job = deployment.start_holder(SHELLS[0]);
+
+    job.wait_for_end();
+
+    assert!(!job.is_working(), "{}", job.output());
+    assert!(!job.output().contains("still running"), "{}", job.output());
+    assert_eq!(job.started_programs(), 1, "{}", job.output());
 }
 
 #[test]
