@@ -7,22 +7,23 @@ use std::{
 };
 
 use clap::builder::NonEmptyStringValueParser;
+use pawl_api::{Broken, Holder, KeyState, Problem};
 use pawl_lock::{
     FencingToken, Instant, Key,
     breaks::{MAX_REASON_CHARS, is_older_than},
 };
-use serde_json::{Value, json};
+use serde::de::IgnoredAny;
+use serde_json::json;
 
 use crate::{
     args::user_at_host,
     clock,
+    describe::{self, describe_key, is_free, is_local_lease, name_and_mode},
     error::CliError,
     print_stderr, print_stdout,
-    show::{
-        self, array_items, describe_key, describe_other_permits, format_age, holder_name, is_free,
-        is_local_lease, plain_text,
-    },
     sidecar::{RESPONSE_TIMEOUT, SidecarClient, SidecarOptions},
+    text::{format_millis, printable},
+    who::describe_other_permits,
 };
 
 const WARNING: &str = "only `pawl run` kills its work when its lease is broken. Any other owner \
@@ -77,26 +78,26 @@ pub(crate) fn break_lease(BreakOptions { args, sidecar }: &BreakOptions) -> Resu
     let state = find_held_key(&sidecar, &args.key)?;
     let seen_at = clock::now();
 
-    let holders: Vec<Value> = array_items(&state["holders"]).cloned().collect();
+    let holders = &state.holders;
     let local_leases = local_leases(&state);
     // Whether the lease to break is at this sidecar, which may share the key with others.
     let is_local = local_leases.len() == holders.len()
         || local_leases
             .iter()
             .any(|it| args.token == Some(token_of(it)));
-    let is_shared = state["mode"] == "shared";
+    let is_shared = holders.first().and_then(|it| it.mode.as_deref()) == Some("shared");
     let describe = if is_local {
         describe_lease
     } else {
         describe_hold
     };
-    let holder = match (args.select(&holders, token_of, describe), args.token) {
+    let holder = match (args.select(holders, token_of, describe), args.token) {
         // The backend has one entry for each sidecar, which says nothing about its shared leases.
         (_, None) if !is_local && is_shared => None,
-        (_, Some(token)) if !is_local && is_shared => Some(json!({ "fencingToken": token })),
+        (_, Some(token)) if !is_local && is_shared => Some(unknown_lease(token)),
         (Ok(holder), _) => Some(holder.clone()),
         // The backend lists one token for each sidecar, which may have leases with others.
-        (Err(_), Some(token)) if !is_local || is_shared => Some(json!({ "fencingToken": token })),
+        (Err(_), Some(token)) if !is_local || is_shared => Some(unknown_lease(token)),
         (Err(error), _) => return Err(error),
     };
     if let Some(holder) = &holder {
@@ -119,31 +120,31 @@ pub(crate) fn break_lease(BreakOptions { args, sidecar }: &BreakOptions) -> Resu
         timeout: if is_local {
             RESPONSE_TIMEOUT
         } else {
-            remote_timeout(&holders)
+            remote_timeout(holders)
         },
         granted_before,
         local_leases,
     };
     // No lease has the lowest token, so a request for it only makes each sidecar list its leases.
-    let holder = holder.unwrap_or_else(|| json!({ "fencingToken": FencingToken::MIN.get() }));
+    let holder = holder.unwrap_or_else(|| unknown_lease(FencingToken::MIN.get()));
     match call.break_shown_lease(&holder) {
         Ok(response) => print_stdout(describe_break(&args.key, &response, is_shared)),
         // The lease is gone, as the user wanted.
-        Err(CliError::NotBroken(problem)) if problem["code"] == "no_lease" => {
-            print_stdout(plain_text(&problem["detail"]))
+        Err(CliError::NotBroken(problem)) if problem.code == "no_lease" => {
+            print_stdout(printable(&problem.detail))
         }
         Err(error) => Err(error),
     }
 }
 
 /// Returns the state of a key. Fails if no lease holds it.
-fn find_held_key(sidecar: &SidecarClient<'_>, key: &Key) -> Result<Value, CliError> {
+fn find_held_key(sidecar: &SidecarClient<'_>, key: &Key) -> Result<KeyState<'static>, CliError> {
     let path = sidecar.key_path("locks", key);
-    let read_state = || sidecar.with_retries(|| sidecar.get(&path, RESPONSE_TIMEOUT));
+    let read_state = || sidecar.get_with_retries::<KeyState<'_>>(&path);
     let state = read_state()?;
     if is_free(&state) {
         remove_expired_hold(sidecar, key)?;
-    } else if state["held"] == false && state["reason"] == "lock_delay" {
+    } else if !state.held && state.reason.as_deref() == Some("lock_delay") {
         print_stderr("the holder has expired; this may wait until its lock delay ends");
         remove_expired_hold(sidecar, key)?;
 
@@ -167,12 +168,12 @@ fn find_held_key(sidecar: &SidecarClient<'_>, key: &Key) -> Result<Value, CliErr
         }));
     }
 
-    let is_only_closed = state["local"] != true
+    let is_only_closed = !state.local
         && matches!(
-            state["reason"].as_str(),
+            state.reason.as_deref(),
             Some("reserved" | "lock_delay" | "min_hold")
         );
-    if is_only_closed || array_items(&state["holders"]).next().is_none() {
+    if is_only_closed || state.holders.is_empty() {
         return Err(CliError::Failed(format!(
             "{found}; there is no lease to break"
         )));
@@ -186,14 +187,14 @@ fn remove_expired_hold(sidecar: &SidecarClient<'_>, key: &Key) -> Result<(), Cli
     let path = sidecar.key_path("breaks", key);
     let body = json!({ "fencingToken": FencingToken::MIN.get(), "reason": "no holder" });
     match sidecar.post(&path, &body.to_string(), REMOTE_MARGIN) {
-        Ok(_) | Err(CliError::NotBroken(_)) => Ok(()),
+        Ok(IgnoredAny) | Err(CliError::NotBroken(_)) => Ok(()),
         Err(error) => Err(error),
     }
 }
 
 /// Returns the holders that are leases of this sidecar.
-fn local_leases(state: &Value) -> Vec<Value> {
-    let holders = array_items(&state["holders"]);
+fn local_leases<'a>(state: &KeyState<'a>) -> Vec<Holder<'a>> {
+    let holders = state.holders.iter();
     holders
         .filter(|it| is_local_lease(state, it))
         .cloned()
@@ -202,8 +203,8 @@ fn local_leases(state: &Value) -> Vec<Value> {
 
 /// Returns how long to wait for a break at another sidecar, which needs up to two ttls. A holder
 /// that is being renewed has at least a third of its ttl left.
-fn remote_timeout(holders: &[Value]) -> Duration {
-    let remaining = holders.iter().map(|it| millis(&it["expiresInMs"])).max();
+fn remote_timeout(holders: &[Holder<'_>]) -> Duration {
+    let remaining = holders.iter().map(|it| millis(it.expires_in_ms)).max();
     REMOTE_MARGIN.saturating_add(remaining.unwrap_or_default().saturating_mul(6))
 }
 
@@ -216,7 +217,7 @@ struct BreakCall<'a> {
     /// that one's token is exact.
     granted_before: Option<Instant>,
     /// The leases that were shown for this sidecar. A response lists only those of the others.
-    local_leases: Vec<Value>,
+    local_leases: Vec<Holder<'static>>,
 }
 
 impl BreakCall<'_> {
@@ -226,17 +227,17 @@ impl BreakCall<'_> {
     /// followed by others, or nothing if the key is shared. That sidecar then lists its current
     /// leases. The selected one is broken if it is older than the first request, and the user has
     /// confirmed its token.
-    fn break_shown_lease(&self, holder: &Value) -> Result<Value, CliError> {
+    fn break_shown_lease(&self, holder: &Holder<'_>) -> Result<Broken<'static>, CliError> {
         let (problem, granted_before) = match self.send(holder) {
             Err(CliError::NotBroken(problem))
-                if (problem["leases"].is_array()
-                    || (problem["code"] == "other_lease" && !self.local_leases.is_empty()))
+                if (problem.leases.is_some()
+                    || (problem.code == "other_lease" && !self.local_leases.is_empty()))
                     && let Some(granted_before) = self.granted_before =>
             {
                 (problem, granted_before)
             }
             Err(CliError::NotBroken(problem))
-                if problem["code"] == "other_lease"
+                if problem.code == "other_lease"
                     && let Some(token) = self.args.token =>
             {
                 return Err(CliError::Failed(format!("no lease has token {token}")));
@@ -246,10 +247,10 @@ impl BreakCall<'_> {
         let waited = clock::now().saturating_since(granted_before);
 
         let mut leases = self.local_leases.clone();
-        leases.extend(array_items(&problem["leases"]).cloned());
+        leases.extend(problem.leases.iter().flatten().cloned());
         let selected = self.args.select(&leases, token_of, describe_lease);
         let lease = selected.map_err(|error| count_omitted_leases(error, &problem))?;
-        if !is_older_than(millis(&lease["heldForMs"]), waited) {
+        if !is_older_than(millis(lease.held_for_ms), waited) {
             return Err(CliError::Failed(format!(
                 "broke no lease: {} is now held by {}, which may have been granted after the \
                  request; to break that lease, add --token {}",
@@ -261,7 +262,7 @@ impl BreakCall<'_> {
 
         // Owners do not tell leases apart, because all callers of a pod have the same by default.
         if token_of(lease) != token_of(holder) {
-            if holder["owner"].is_string() {
+            if is_known(holder) {
                 let shown = token_of(holder);
                 print_stderr(format_args!("the lease with token {shown} has ended"));
             }
@@ -271,7 +272,7 @@ impl BreakCall<'_> {
     }
 
     /// This is not retried, because a repetition would find no lease, and hide the success.
-    fn send(&self, lease: &Value) -> Result<Value, CliError> {
+    fn send(&self, lease: &Holder<'_>) -> Result<Broken<'static>, CliError> {
         let path = self.sidecar.key_path("breaks", &self.args.key);
         let body = json!({ "fencingToken": token_of(lease), "reason": self.args.signed_reason() });
         self.sidecar.post(&path, &body.to_string(), self.timeout)
@@ -279,9 +280,9 @@ impl BreakCall<'_> {
 }
 
 /// Adds to an error that ends with a list of leases how many the sidecar has left out.
-fn count_omitted_leases(mut error: CliError, problem: &Value) -> CliError {
+fn count_omitted_leases(mut error: CliError, problem: &Problem<'_>) -> CliError {
     if let CliError::Usage(message) | CliError::Failed(message) = &mut error
-        && let Some(omitted @ 1..) = problem["omittedLeases"].as_u64()
+        && let Some(omitted @ 1..) = problem.omitted_leases
     {
         *message =
             format!("{message}\n  and {omitted} more, which `pawl list` shows on their hosts");
@@ -289,9 +290,9 @@ fn count_omitted_leases(mut error: CliError, problem: &Value) -> CliError {
     error
 }
 
-fn describe_break(key: &Key, response: &Value, is_shared: bool) -> String {
+fn describe_break(key: &Key, response: &Broken<'_>, is_shared: bool) -> String {
     let key = key.as_str();
-    let seconds = response["freeInMs"].as_u64().unwrap_or(0).div_ceil(1_000);
+    let seconds = response.free_in_ms.div_ceil(1_000);
     let others = if is_shared {
         ", and for as long as it has other shared leases"
     } else {
@@ -372,36 +373,46 @@ impl BreakArgs {
     }
 }
 
+/// Stands for a lease of which only the token is known.
+fn unknown_lease(token: u64) -> Holder<'static> {
+    Holder {
+        fencing_token: Some(token),
+        ..Holder::default()
+    }
+}
+
+/// Returns `false` for an [`unknown_lease`]. Every real one has an owner.
+fn is_known(lease: &Holder<'_>) -> bool {
+    !lease.owner.is_empty()
+}
+
 /// Describes a lease, of which only the token may be known.
-fn describe_lease(lease: &Value) -> String {
+fn describe_lease(lease: &Holder<'_>) -> String {
     let token = token_of(lease);
-    if lease["owner"].is_null() {
+    if !is_known(lease) {
         return format!("a lease with token {token}, if there is one");
     }
 
-    let owner = holder_name(lease);
-    let mode = lease["mode"].as_str().map(|mode| format!(" ({mode})"));
-    let mode = mode.unwrap_or_default();
-    let age = format_age(&lease["heldForMs"]).unwrap_or_default();
-    format!("{owner}{mode} for {age}, with token {token}")
+    let age = lease.held_for_ms.map_or_default(format_millis);
+    format!("{} for {age}, with token {token}", name_and_mode(lease))
 }
 
 /// Like [`describe_lease`], for what the backend knows of another sidecar.
-fn describe_hold(hold: &Value) -> String {
-    if hold["owner"].is_null() {
+fn describe_hold(hold: &Holder<'_>) -> String {
+    if !is_known(hold) {
         return describe_lease(hold);
     }
     format!(
         "{}, with token {}",
-        show::describe_hold(hold),
+        describe::describe_hold(hold),
         token_of(hold)
     )
 }
 
-fn token_of(holder: &Value) -> u64 {
-    holder["fencingToken"].as_u64().unwrap_or(0)
+fn token_of(holder: &Holder<'_>) -> u64 {
+    holder.fencing_token.unwrap_or(0)
 }
 
-fn millis(value: &Value) -> Duration {
-    Duration::from_millis(value.as_u64().unwrap_or(0))
+fn millis(value: Option<u64>) -> Duration {
+    Duration::from_millis(value.unwrap_or(0))
 }

@@ -3,10 +3,10 @@
 
 use std::{io, time::Duration};
 
+use pawl_api::Problem;
 use pawl_lock::invisible::{self, StrayCharacter};
-use serde_json::Value;
 
-use crate::{duration, show::plain_text};
+use crate::{duration, text::printable};
 
 /// `EXIT_FAILURE` in `stdlib.h`.
 pub(crate) const EXIT_FAILURE: u8 = 1;
@@ -67,8 +67,8 @@ pub(crate) enum CliError {
     #[error("{0}")]
     Failed(String),
     /// The sidecar has broken no lease. Holds its problem document.
-    #[error("{}", plain_text(&.0["detail"]))]
-    NotBroken(Value),
+    #[error("{}", printable(&.0.detail))]
+    NotBroken(Box<Problem<'static>>),
     #[error("the command succeeded, but was not marked as done, and may run again: {0}")]
     NotMarked(String),
     #[error("stopped the command to stay within --max-hold {}", duration::format(*.0))]
@@ -97,17 +97,11 @@ fn describe_program(name: &str) -> String {
 
 impl CliError {
     /// Converts a problem document that reports an outage.
-    pub(crate) fn from_outage(problem: &Value) -> Self {
-        let detail = plain_text(&problem["detail"]);
-        match problem["code"].as_str() {
-            Some("backend_config" | "backend_tls" | "backend_unsafe") => {
-                Self::Misconfigured(detail)
-            }
-            Some("policy_not_ready")
-                if matches!(problem["reason"].as_str(), Some("HeldBack" | "Draining")) =>
-            {
-                Self::PolicyMoving(detail)
-            }
+    pub(crate) fn from_outage(problem: &Problem<'_>) -> Self {
+        let detail = printable(&problem.detail);
+        match (&*problem.code, problem.reason.as_deref()) {
+            ("backend_config" | "backend_tls" | "backend_unsafe", _) => Self::Misconfigured(detail),
+            ("policy_not_ready", Some("HeldBack" | "Draining")) => Self::PolicyMoving(detail),
             _ => Self::Unavailable(detail),
         }
     }

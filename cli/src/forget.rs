@@ -2,6 +2,7 @@
 
 use std::{cell::Cell, time::Duration};
 
+use pawl_api::Forgotten;
 use pawl_lock::{Key, Occurrence};
 
 use crate::{
@@ -44,13 +45,12 @@ pub(crate) fn forget(options: &ForgetOptions) -> Result<(), CliError> {
 
     let timeout = options.wait.saturating_add(RESPONSE_TIMEOUT);
     let attempts = Cell::new(0);
-    let response = sidecar.with_retries(|| {
+    let Forgotten { forgotten: count } = sidecar.with_retries(|| {
         attempts.set(attempts.get() + 1);
         sidecar.delete(&path, timeout)
     })?;
 
     let key = options.key.as_str();
-    let count = response["forgotten"].as_u64().unwrap_or(0);
     if count == 0 {
         let suffix = only.map_or_default(|name| format!(" for {name}"));
         let doubt = match attempts.get() {

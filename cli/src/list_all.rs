@@ -3,16 +3,19 @@
 //! A parsed key takes fifty times the memory of its row, so each key is kept only as the text that
 //! will be printed.
 
-use std::{collections::BTreeMap, fmt};
+use std::{collections::BTreeMap, fmt, mem};
 
+use pawl_api::{Holder, KeyPage, ListedKey};
 use pawl_lock::KeyPrefix;
 use serde_json::Value;
 
 use crate::{
+    describe::describe_pause,
     error::CliError,
     print_stderr, print_stdout,
-    show::{OutputFormat, ShowOptions, array_items, display_table, format_age, plain_text},
+    show::{OutputFormat, ShowOptions, WithJson},
     sidecar::{RESPONSE_TIMEOUT, SidecarClient, encode_key},
+    text::{EMPTY_CELL, display_table, format_millis, printable},
 };
 
 /// The backend knows only when a sidecar took the key, and not the age of its current lease.
@@ -27,12 +30,14 @@ const HEADER: [&str; 8] = [
     "WAITERS",
 ];
 
+type Page = WithJson<KeyPage<'static>>;
+
 /// All pages of a list.
 struct KeyList<T> {
     /// What is kept of each key, by its name.
     keys: BTreeMap<Box<str>, T>,
-    /// The last page, without its keys and its cursor.
-    summary: Value,
+    /// The last page, without its keys.
+    summary: Page,
 }
 
 /// What the text output says about a key.
@@ -50,9 +55,11 @@ pub(crate) fn list_all(options: &ShowOptions, prefix: &KeyPrefix) -> Result<(), 
     sidecar.report_location();
 
     match options.output {
-        OutputFormat::Text => print_text(&fetch_pages(&sidecar, prefix, KeyText::of)?),
-        OutputFormat::Json => print_json(&fetch_pages(&sidecar, prefix, |key| {
-            key.to_string().as_str().into()
+        OutputFormat::Text => {
+            print_text(&fetch_pages(&sidecar, prefix, |key, _| KeyText::of(key))?)
+        }
+        OutputFormat::Json => print_json(&fetch_pages(&sidecar, prefix, |_, json| {
+            json.to_string().as_str().into()
         })?),
     }
 }
@@ -62,13 +69,13 @@ fn print_text(KeyList { keys, summary }: &KeyList<KeyText>) -> Result<(), CliErr
         KeyText::Rows(rows) => Some(rows),
         KeyText::Damaged(_) => None,
     });
-    let policy = plain_text(&summary["policy"]);
+    let policy = printable(&summary.body.policy);
     let count = held.clone().count();
     print_stdout(format_args!("policy {policy}; held keys: {count}"))?;
-    if summary["reason"] == "recovering" {
+    if let Some(pause) = summary.body.pause {
         print_stdout(format_args!(
             "grants are paused, because the backend may have lost locks that are missing here; {}",
-            crate::show::describe_pause(summary)
+            describe_pause(pause)
         ))?;
     }
 
@@ -96,50 +103,46 @@ fn print_json(KeyList { keys, summary }: &KeyList<Box<str>>) -> Result<(), CliEr
         }
         f.write_str("]")?;
 
-        for (name, value) in summary.as_object().into_iter().flatten() {
+        for (name, value) in summary.json.as_object().into_iter().flatten() {
             write!(f, ",{}:{value}", Value::from(name.as_str()))?;
         }
         f.write_str("}")
     }))
 }
 
-/// Requests all pages, and keeps what `render` returns for each key.
+/// Requests all pages, and keeps what `render` returns for each key and its JSON.
 fn fetch_pages<T>(
     sidecar: &SidecarClient<'_>,
     prefix: &KeyPrefix,
-    render: impl Fn(&Value) -> T,
+    render: impl Fn(&ListedKey<'_>, &Value) -> T,
 ) -> Result<KeyList<T>, CliError> {
     let encoded_prefix = encode_key(prefix.as_str());
     let first_page = format!("{}?prefix={encoded_prefix}", sidecar.policy_path("keys"));
 
     let mut keys = BTreeMap::new();
-    let mut page = fetch_page(sidecar, &first_page)?;
-    loop {
-        for key in array_items(&page["keys"]) {
-            keys.insert(key["key"].as_str().unwrap_or_default().into(), render(key));
+    let mut path = first_page.clone();
+    let summary = loop {
+        let mut page = fetch_page(sidecar, &path)?;
+        let raw_keys = page.json.as_object_mut().and_then(|it| it.remove("keys"));
+        let raw_keys = raw_keys.iter().filter_map(Value::as_array).flatten();
+        for (key, json) in mem::take(&mut page.body.keys).iter().zip(raw_keys) {
+            keys.insert(Box::from(&*key.key), render(key, json));
         }
 
-        let Some(cursor) = page["nextCursor"].as_str() else {
-            break;
-        };
-        let path = format!("{first_page}&cursor={}", encode_key(cursor));
-        page = fetch_page(sidecar, &path)?;
-    }
+        match &page.body.next_cursor {
+            Some(cursor) => path = format!("{first_page}&cursor={}", encode_key(cursor)),
+            None => break page,
+        }
+    };
 
     if keys.is_empty() && prefix.as_str().ends_with('*') {
         print_stderr("note: a prefix is not a pattern; leave out the `*`");
     }
-    if let Some(fields) = page.as_object_mut() {
-        fields.retain(|name, _| name != "keys" && name != "nextCursor");
-    }
-    Ok(KeyList {
-        keys,
-        summary: page,
-    })
+    Ok(KeyList { keys, summary })
 }
 
 /// Requests a page. A missing permission is not retried, because it may be missing on purpose.
-fn fetch_page(sidecar: &SidecarClient<'_>, path: &str) -> Result<Value, CliError> {
+fn fetch_page(sidecar: &SidecarClient<'_>, path: &str) -> Result<Page, CliError> {
     sidecar.with_retries(|| match sidecar.get(path, RESPONSE_TIMEOUT) {
         Err(error @ CliError::Misconfigured(_)) => Ok(Err(error)),
         result => result.map(Ok),
@@ -147,34 +150,34 @@ fn fetch_page(sidecar: &SidecarClient<'_>, path: &str) -> Result<Value, CliError
 }
 
 impl KeyText {
-    fn of(key: &Value) -> Self {
-        if key["error"].is_string() {
-            let [key, error] = ["key", "error"].map(|field| plain_text(&key[field]));
+    fn of(key: &ListedKey<'_>) -> Self {
+        if let Some(error) = &key.error {
+            let (key, error) = (printable(&key.key), printable(error));
             return Self::Damaged(format!("the state of {key} is unknown: {error}").into());
         }
 
-        let rows: Vec<_> = holder_rows(key).map(|cells| cells.join("\t")).collect();
+        let holders = key.holders.iter().flatten();
+        let rows: Vec<_> = holders.map(|it| holder_row(key, it).join("\t")).collect();
         Self::Rows(rows.join("\n").into())
     }
 }
 
-/// Returns a row for each holder of a key.
-fn holder_rows(key: &Value) -> impl Iterator<Item = [String; 8]> {
-    let cell = |value: &Value| match value {
-        Value::Null => "-".into(),
-        value => plain_text(value),
+/// Returns the cells for one holder of a key.
+fn holder_row(key: &ListedKey<'_>, holder: &Holder<'_>) -> [String; 8] {
+    let state = match (key.reason.as_deref(), key.confirmed) {
+        (Some("held"), Some(false)) => Some("held_or_idle"),
+        (reason, _) => reason,
     };
 
-    array_items(&key["holders"]).map(move |holder| {
-        let [owner, host, mode, token] =
-            ["owner", "host", "mode", "fencingToken"].map(|field| cell(&holder[field]));
-        let [name, mut state, waiters] =
-            ["key", "reason", "waitingSidecars"].map(|field| cell(&key[field]));
-        if state == "held" && key["confirmed"] == false {
-            state = "held_or_idle".into();
-        }
-
-        let age = format_age(&holder["heldForMs"]).unwrap_or_else(|| "-".into());
-        [name, owner, host, mode, state, token, age, waiters]
-    })
+    let cells = [
+        Some(printable(&key.key)),
+        Some(printable(&holder.owner)),
+        holder.host.as_deref().map(printable),
+        holder.mode.as_deref().map(printable),
+        state.map(printable),
+        holder.fencing_token.map(|token| token.to_string()),
+        holder.held_for_ms.map(format_millis),
+        key.waiting_sidecars.map(|count| count.to_string()),
+    ];
+    cells.map(|cell| cell.unwrap_or_else(|| EMPTY_CELL.into()))
 }

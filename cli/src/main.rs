@@ -31,16 +31,20 @@ mod args;
 mod break_lease;
 mod clock;
 mod database_guard;
+mod describe;
 mod duration;
 mod error;
 mod forget;
 mod kubectl;
+mod list;
 mod list_all;
 mod poll;
 mod run;
 mod show;
 mod sidecar;
 mod status;
+mod text;
+mod who;
 
 fn main() -> ExitCode {
     // `pawl run` re-executes this program for its helper processes, which bypass clap.
@@ -94,9 +98,9 @@ fn execute(subcommand: CliCommand) -> Result<u8, CliError> {
             occurrence,
             options,
         } => match (permits, occurrence) {
-            (_, Some(occurrence)) => return show::show_run(&options, &key, &occurrence),
-            (Some(count), None) => show::who_has_permits(&options, &key, count)?,
-            (None, None) => show::who(&options, &key)?,
+            (_, Some(occurrence)) => return who::show_run(&options, &key, &occurrence),
+            (Some(count), None) => who::who_has_permits(&options, &key, count)?,
+            (None, None) => who::who(&options, &key)?,
         },
         CliCommand::List { key, all, options } => {
             let invalid = |error| CliError::Usage(format!("invalid value for '[KEY]': {error}"));
@@ -105,7 +109,7 @@ fn execute(subcommand: CliCommand) -> Result<u8, CliError> {
                 list_all::list_all(&options, &prefix)?;
             } else {
                 let key = key.as_deref().map(args::parse_any_key).transpose();
-                show::list(&options, key.map_err(invalid)?.as_ref())?;
+                list::list(&options, key.map_err(invalid)?.as_ref())?;
             }
         }
         CliCommand::Status(options) => return status::status(&options),

@@ -61,7 +61,7 @@ fn build_graph(keys: &[KeyReport]) -> WaitForGraph<'_> {
                 let edges = graph.entry(from).or_default();
                 edges.entry(to).or_insert_with(|| BlockedOwner {
                     pod: waiting.pod.clone(),
-                    owner: waiting.waiter.owner.clone(),
+                    owner: waiting.waiter.owner.to_string(),
                     key: key.key.clone(),
                 });
             }

@@ -2,14 +2,15 @@
 
 use std::{cmp::Reverse, collections::BTreeMap};
 
+use pawl_api::{KeyState, ListedLease, ListedWaiter, Overview, OverviewList};
 use pawl_lock::{Key, permit};
-use serde::{Deserialize, Serialize};
+use serde::Serialize;
 
 use super::{
     cluster::{ClusterOptions, SidecarPod, ask_each},
     deadlock::{self, BlockedOwner},
 };
-use crate::{error::CliError, show::describe_key};
+use crate::{describe::describe_key, error::CliError};
 
 /// For how many keys without a holder the backend is asked.
 const MAX_BACKEND_QUERIES: usize = 32;
@@ -25,7 +26,7 @@ pub(super) struct Report {
     pub(super) failures: Vec<PodFailure>,
     pub(super) pods_without_sidecar: Vec<String>,
     /// The number of leases and waiters that the sidecars left out because of their limit.
-    pub(super) omitted: usize,
+    pub(super) omitted: u64,
 }
 
 #[derive(Debug, Default, Serialize)]
@@ -47,62 +48,23 @@ pub(super) struct KeyReport {
 pub(super) struct PodLease {
     pub(super) pod: SidecarPod,
     #[serde(flatten)]
-    pub(super) lease: Lease,
+    pub(super) lease: ListedLease<'static>,
 }
 
 #[derive(Debug, Serialize)]
 pub(super) struct PodWaiter {
     pub(super) pod: SidecarPod,
     #[serde(flatten)]
-    pub(super) waiter: Waiter,
+    pub(super) waiter: ListedWaiter<'static>,
+    /// The same as in `waiter`, whose JSON omits it if it is false.
+    #[serde(rename = "forPermit")]
+    for_permit: bool,
 }
 
 #[derive(Debug, Serialize)]
 pub(super) struct PodFailure {
     pub(super) pod: SidecarPod,
     pub(super) error: String,
-}
-
-/// The response to `GET /v1/locks`.
-#[derive(Deserialize)]
-struct SidecarOverview {
-    policies: Vec<PolicyOverview>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct PolicyOverview {
-    policy: String,
-    leases: Vec<Lease>,
-    lease_count: usize,
-    waiting: Vec<Waiter>,
-    #[serde(rename = "waiters")]
-    waiter_count: usize,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct Lease {
-    key: String,
-    pub(super) owner: String,
-    pub(super) mode: String,
-    pub(super) fencing_token: u64,
-    pub(super) held_for_ms: u64,
-    pub(super) sign_of_life: String,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub(super) last_call_ago_ms: Option<u64>,
-}
-
-#[derive(Debug, Serialize, Deserialize)]
-#[serde(rename_all = "camelCase")]
-pub(super) struct Waiter {
-    key: String,
-    pub(super) owner: String,
-    pub(super) mode: String,
-    pub(super) waited_ms: u64,
-    /// Whether the caller takes any of several permits.
-    #[serde(default)]
-    pub(super) for_permit: bool,
 }
 
 /// The reports of keys by their namespace, policy and key.
@@ -140,9 +102,9 @@ impl Report {
         Ok(report)
     }
 
-    fn add_overview(&mut self, index: &mut KeyIndex, pod: &SidecarPod, overview: SidecarOverview) {
+    fn add_overview(&mut self, index: &mut KeyIndex, pod: &SidecarPod, overview: OverviewList) {
         for policy in overview.policies {
-            self.omitted = self.omitted.saturating_add(policy.omitted());
+            self.omitted = self.omitted.saturating_add(count_omitted(&policy));
 
             for lease in policy.leases {
                 let key = key_report(index, pod, &policy.policy, &lease.key);
@@ -152,7 +114,11 @@ impl Report {
             for waiter in policy.waiting {
                 let key = key_report(index, pod, &policy.policy, &waiter.key);
                 let pod = pod.clone();
-                key.waiters.push(PodWaiter { pod, waiter });
+                key.waiters.push(PodWaiter {
+                    pod,
+                    for_permit: waiter.for_permit,
+                    waiter,
+                });
             }
         }
     }
@@ -185,7 +151,7 @@ impl Report {
         let responses = ask_each(&unheld, |key| {
             let policy = format!("--policy={}", key.policy);
             let args = [&policy, "--output=json", "--", &key.key];
-            cluster.query_pawl(&key.waiters[0].pod, "who", &args)
+            cluster.query_pawl::<KeyState<'_>>(&key.waiters[0].pod, "who", &args)
         });
 
         for (key, response) in unheld.into_iter().zip(responses) {
@@ -197,13 +163,11 @@ impl Report {
     }
 }
 
-impl PolicyOverview {
-    /// Returns how many leases and waiters the sidecar has left out because of its limit.
-    const fn omitted(&self) -> usize {
-        self.lease_count
-            .saturating_add(self.waiter_count)
-            .saturating_sub(self.leases.len() + self.waiting.len())
-    }
+/// Returns how many leases and waiters a sidecar has left out because of its limit.
+fn count_omitted(overview: &Overview<'_>) -> u64 {
+    let listed = overview.leases.len() + overview.waiting.len();
+    let total = overview.lease_count.saturating_add(overview.waiter_count);
+    total.saturating_sub(listed as u64)
 }
 
 /// Returns the list of a pod. It has all keys, which are needed to find deadlocks, unless the
@@ -212,12 +176,12 @@ fn list(
     cluster: &ClusterOptions,
     pod: &SidecarPod,
     only_key: Option<&Key>,
-) -> Result<SidecarOverview, String> {
-    let run = |args: &[&str]| cluster.query_pawl::<SidecarOverview>(pod, "list", args);
+) -> Result<OverviewList, String> {
+    let run = |args: &[&str]| cluster.query_pawl::<OverviewList>(pod, "list", args);
 
     let overview = run(&["--output=json"])?;
     match only_key {
-        Some(key) if overview.policies.iter().any(|it| it.omitted() > 0) => {
+        Some(key) if overview.policies.iter().any(|it| count_omitted(it) > 0) => {
             run(&["--output=json", "--", key.as_str()])
         }
         _ => Ok(overview),

@@ -4,10 +4,10 @@ use super::{
     deadlock::BlockedOwner,
     report::{KeyReport, PodLease, Report},
 };
-use crate::show::{format_millis, format_table};
-
-/// The text of a cell that has no value.
-const NONE: &str = "-";
+use crate::{
+    describe::describe_sign_of_life,
+    text::{EMPTY_CELL, format_millis, format_table},
+};
 
 /// Formats the table of keys, followed by the notes. With `lists_waiters`, a table of all waiters
 /// comes between them.
@@ -67,7 +67,7 @@ fn format_keys(keys: &[KeyReport]) -> Option<String> {
         let row = |[pod, owner, age, sign_of_life]: [String; 4]| {
             let longest_wait = key
                 .longest_wait_ms()
-                .map_or_else(|| NONE.into(), format_millis);
+                .map_or_else(|| EMPTY_CELL.into(), format_millis);
             let waiters = key.waiters.len().to_string();
             [
                 policy.clone(),
@@ -83,19 +83,19 @@ fn format_keys(keys: &[KeyReport]) -> Option<String> {
 
         rows.extend(key.leases.iter().map(holder_cells).map(row));
         if key.leases.is_empty() {
-            rows.push(row([NONE; 4].map(String::from)));
+            rows.push(row([EMPTY_CELL; 4].map(String::from)));
         }
     }
     format_table(header, rows.into_iter())
 }
 
 fn holder_cells(PodLease { pod, lease }: &PodLease) -> [String; 4] {
-    let sign_of_life = lease.last_call_ago_ms.map_or_else(
-        || lease.sign_of_life.clone(),
-        |millis| format!("call {} ago", format_millis(millis)),
-    );
-    let age = format_millis(lease.held_for_ms);
-    [pod.name.clone(), lease.owner.clone(), age, sign_of_life]
+    [
+        pod.name.clone(),
+        lease.owner.to_string(),
+        format_millis(lease.held_for_ms),
+        describe_sign_of_life(lease),
+    ]
 }
 
 fn format_waiters(keys: &[KeyReport]) -> Option<String> {
@@ -104,9 +104,9 @@ fn format_waiters(keys: &[KeyReport]) -> Option<String> {
             let waiter = &it.waiter;
             [
                 it.pod.name.clone(),
-                waiter.owner.clone(),
+                waiter.owner.to_string(),
                 key.key.clone(),
-                waiter.mode.clone(),
+                waiter.mode.to_string(),
                 format_millis(waiter.waited_ms),
             ]
         })

@@ -6,8 +6,9 @@
 
 use std::{thread, time::Duration};
 
+use pawl_api::{Grant, LeaseState};
 use pawl_lock::Instant;
-use serde::{Deserialize, Serialize};
+use serde::{Deserialize, Serialize, de::IgnoredAny};
 
 use super::stream::EventStream;
 use crate::{
@@ -19,7 +20,7 @@ use crate::{
 /// The maximum time to wait for the response to a request about the lease.
 pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// The payload of the `granted` event.
+/// What a run needs of the `granted` event. A holder sends it to its steps.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(super) struct GrantedPayload {
@@ -34,6 +35,24 @@ pub(super) struct GrantedPayload {
 }
 
 impl GrantedPayload {
+    /// Returns `None` for a grant of several keys.
+    pub(super) fn of(grant: Grant<'_>) -> Option<Self> {
+        let only = grant.only_key?;
+        Some(Self {
+            lease_id: grant.lease_id.into_owned(),
+            policy: grant.policy.into_owned(),
+            key: only.key.into_owned(),
+            fencing_token: only.fencing_token,
+            permit: grant.permit,
+            waited_ms: grant.waited_ms,
+            times: LeaseTimes {
+                ttl_ms: grant.ttl_ms,
+                expires_in_ms: grant.expiry.expires_in_ms,
+                held_for_ms: 0,
+            },
+        })
+    }
+
     /// Returns the earliest time of the grant, if its request was sent after `sent_at`.
     pub(super) const fn granted_at(&self, sent_at: Instant) -> Instant {
         sent_at.saturating_add(Duration::from_millis(self.waited_ms))
@@ -50,7 +69,6 @@ impl GrantedPayload {
 struct LeaseTimes {
     ttl_ms: u64,
     expires_in_ms: u64,
-    #[serde(default)]
     held_for_ms: u64,
 }
 
@@ -141,9 +159,12 @@ impl HeldLease {
         timeout: Duration,
     ) -> Result<(), CliError> {
         let sent_at = clock::now();
-        let state = sidecar.get(&self.path(), timeout)?;
-        let times = serde_json::from_value(state)
-            .map_err(|error| sidecar.unreachable_error(error.into()))?;
+        let state: LeaseState<'_> = sidecar.get(&self.path(), timeout)?;
+        let times = LeaseTimes {
+            ttl_ms: state.ttl_ms,
+            expires_in_ms: state.expiry.expires_in_ms,
+            held_for_ms: state.held_for_ms,
+        };
         self.extend(times, sent_at);
         self.refreshed_at = clock::now();
         Ok(())
@@ -171,7 +192,7 @@ impl HeldLease {
     /// [`Self::request_timeout`].
     pub(super) fn is_sidecar_responding(&self, sidecar: &SidecarClient<'_>) -> bool {
         let response = sidecar.get(&self.path(), self.request_timeout());
-        matches!(response, Ok(_) | Err(CliError::Lost(_)))
+        matches!(response, Ok(IgnoredAny) | Err(CliError::Lost(_)))
     }
 
     /// Moves the deadline into the past, because another owner may already hold the key.
@@ -185,7 +206,7 @@ impl HeldLease {
     /// been valid until then.
     pub(super) fn release(&self, sidecar: &SidecarClient<'_>) -> Result<(), CliError> {
         let now = clock::now();
-        let response = sidecar.delete(&self.path(), REQUEST_TIMEOUT);
+        let response = sidecar.delete::<IgnoredAny>(&self.path(), REQUEST_TIMEOUT);
         self.check_valid_at(now, response.map(drop))
     }
 
@@ -208,7 +229,7 @@ impl HeldLease {
     /// records a loss. Returns the cause, which only the sidecar knows.
     pub(super) fn give_up(&self, sidecar: &SidecarClient<'_>) -> String {
         let path = format!("{}?gaveUp=true", self.path());
-        match sidecar.delete(&path, REQUEST_TIMEOUT) {
+        match sidecar.delete::<IgnoredAny>(&path, REQUEST_TIMEOUT) {
             Err(CliError::Lost(cause)) => cause,
             _ => "the sidecar did not respond before the lease's deadline".into(),
         }
@@ -222,7 +243,7 @@ impl HeldLease {
     ) -> Result<(), CliError> {
         let path = format!("{}?done=true", self.path());
         loop {
-            match sidecar.delete(&path, REQUEST_TIMEOUT) {
+            match sidecar.delete::<IgnoredAny>(&path, REQUEST_TIMEOUT) {
                 Ok(_) => return Ok(()),
                 Err(
                     CliError::Unavailable(_)

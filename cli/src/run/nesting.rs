@@ -6,8 +6,8 @@
 
 use std::env;
 
+use pawl_api::KeyState;
 use pawl_lock::Key;
-use serde::Deserialize;
 
 use super::{
     RunOptions,
@@ -22,20 +22,6 @@ use crate::{
 
 /// The leases of all enclosing runs, as space-separated entries of the form `POLICY/KEY=TOKEN`.
 const VARIABLE: &str = "PAWL_HELD";
-
-/// The parts of a key's state that identify its leases.
-#[derive(Deserialize)]
-struct KeyState {
-    policy: String,
-    holders: Vec<Holder>,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Holder {
-    /// Only a lease of the same sidecar has one.
-    fencing_token: Option<u64>,
-}
 
 /// Returns the variable for a command that runs under `grant`.
 pub(super) fn env_var(grant: &GrantedPayload) -> (&'static str, String) {
@@ -112,17 +98,16 @@ fn is_held_by_enclosing_run(
         return Ok(false);
     }
 
-    let state = sidecar.get(
+    let state: KeyState<'_> = sidecar.get(
         &sidecar.key_path("locks", key),
         limit.clamp(REQUEST_TIMEOUT),
     )?;
-    let KeyState { policy, holders } =
-        serde_json::from_value(state).map_err(|error| sidecar.unreachable_error(error.into()))?;
 
-    Ok(holders
+    Ok(state
+        .holders
         .iter()
         .filter_map(|holder| holder.fencing_token)
-        .map(|token| format_entry(&policy, key.as_str(), token))
+        .map(|token| format_entry(&state.policy, key.as_str(), token))
         .any(|holder| enclosing.split(' ').any(|entry| entry == holder)))
 }
 

@@ -1,21 +1,21 @@
 //! The stream of server-sent events through which the lease is acquired and held.
 
 use std::{
-    io::ErrorKind,
+    io::{self, ErrorKind},
     os::fd::{AsFd, BorrowedFd},
     time::Duration,
 };
 
+use pawl_api::{Loss, Problem, Queued};
 use rustix::net::{Shutdown, shutdown};
-use serde_json::Value;
 
 use super::lease::GrantedPayload;
 use crate::{
     clock,
     error::CliError,
     poll,
-    show::plain_text,
     sidecar::{PendingResponse, SidecarClient},
+    text::printable,
 };
 
 pub(super) const MEDIA_TYPE: &str = "text/event-stream";
@@ -115,21 +115,26 @@ impl<'a> EventStream<'a> {
             return Ok(None);
         };
 
-        let malformed = |error: serde_json::Error| self.sidecar.unreachable_error(error.into());
-        let data: Value = serde_json::from_str(data).map_err(malformed)?;
+        let (sidecar, data) = (self.sidecar, data.as_bytes());
         Ok(Some(match event {
-            "queued" => StreamEvent::Queued {
-                position: data["position"].as_u64().unwrap_or(1),
-            },
-            "granted" => StreamEvent::Granted(serde_json::from_value(data).map_err(malformed)?),
-            "lost" => StreamEvent::Lost {
-                detail: plain_text(&data["detail"]),
-                has_notice: REASONS_WITH_NOTICE
-                    .iter()
-                    .any(|reason| data["reason"] == *reason),
-            },
-            "failing" => StreamEvent::Failing(CliError::from_outage(&data)),
-            "failed" => StreamEvent::Failed(self.sidecar.problem_to_error(&data)),
+            "queued" => {
+                let Queued { position } = sidecar.parse(data)?;
+                StreamEvent::Queued { position }
+            }
+            "granted" => {
+                let payload = GrantedPayload::of(sidecar.parse(data)?);
+                let error = || sidecar.unreachable_error(io::Error::other("its grant has no key"));
+                StreamEvent::Granted(payload.ok_or_else(error)?)
+            }
+            "lost" => {
+                let Loss { reason, detail } = sidecar.parse(data)?;
+                StreamEvent::Lost {
+                    detail: printable(&detail),
+                    has_notice: REASONS_WITH_NOTICE.contains(&&*reason),
+                }
+            }
+            "failing" => StreamEvent::Failing(CliError::from_outage(&sidecar.parse(data)?)),
+            "failed" => StreamEvent::Failed(sidecar.parse::<Problem<'_>>(data)?.into()),
             _ => return Ok(None),
         }))
     }

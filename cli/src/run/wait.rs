@@ -6,9 +6,10 @@ use std::{
     time::Duration,
 };
 
+use pawl_api::KeyState;
 use pawl_lock::{Instant, Owner, Ttl, permit::PermitCount};
 use rustix::process::{WaitOptions, wait};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::{
     RunOptions,
@@ -20,9 +21,10 @@ use super::{
     time_limit::{StopSchedule, TimeLimit},
 };
 use crate::{
-    clock, duration,
+    clock,
+    describe::describe_key,
+    duration,
     error::CliError,
-    show,
     sidecar::{PendingResponse, RESPONSE_TIMEOUT, RetryBackoff, SidecarClient},
 };
 
@@ -329,7 +331,7 @@ impl<'a> LeaseWaiter<'a> {
     }
 
     /// Sends the lookup if it is due, and returns its result once there is one.
-    fn poll_lookup(&self, lookup: &mut KeyLookup) -> Option<Result<Value, CliError>> {
+    fn poll_lookup(&self, lookup: &mut KeyLookup) -> Option<Result<KeyState<'static>, CliError>> {
         if lookup.response.is_none() && clock::now() >= lookup.due_at {
             let path = self.sidecar.key_path("locks", &self.options.key);
             let timeout = self
@@ -353,7 +355,7 @@ impl<'a> LeaseWaiter<'a> {
     /// sidecar or its backend has been unavailable for too long.
     fn handle_lookup(
         &mut self,
-        result: Result<Value, CliError>,
+        result: Result<KeyState<'_>, CliError>,
         queue_position: Option<u64>,
     ) -> Result<Duration, CliError> {
         let state = match result {
@@ -362,7 +364,7 @@ impl<'a> LeaseWaiter<'a> {
         };
 
         // A free key does not end an outage: the backend may serve reads, and refuse writes.
-        if state["reason"].is_string() {
+        if state.reason.is_some() {
             self.backoff.reset();
         }
 
@@ -373,7 +375,7 @@ impl<'a> LeaseWaiter<'a> {
             WaitState::Queued,
             &match self.options.lock.permits.map(PermitCount::get) {
                 Some(count @ 2..) => format!("waiting{position} for one of {count} permits"),
-                _ => format!("waiting{position}: {}", show::describe_key(&state)),
+                _ => format!("waiting{position}: {}", describe_key(&state)),
             },
         );
         Ok(REPORT_INTERVAL)

@@ -2,10 +2,11 @@
 
 use std::{io, time::Duration};
 
-use serde_json::Value;
+use pawl_api::Problem;
+use serde::de::DeserializeOwned;
 
 use super::SidecarClient;
-use crate::{error::CliError, show::describe_success};
+use crate::{describe::describe_success, error::CliError};
 
 /// The request fields that an option sets, each with that option.
 const FIELD_OPTIONS: [(&str, &str); 5] = [
@@ -17,60 +18,15 @@ const FIELD_OPTIONS: [(&str, &str); 5] = [
 ];
 
 impl SidecarClient<'_> {
-    /// Converts a problem document, the API's error response, into an error.
-    pub(crate) fn problem_to_error(&self, problem: &Value) -> CliError {
-        let (Some(status), Some(detail)) = (problem["status"].as_u64(), problem["detail"].as_str())
-        else {
-            return self
-                .unreachable_error(io::Error::other("the response is not from a Pawl sidecar"));
-        };
-
-        match status {
-            401 => CliError::Usage(format!("{detail}; check --token-file (PAWL_TOKEN_FILE)")),
-            _ if let Some("no_lease" | "other_lease" | "holder_no_answer") =
-                problem["code"].as_str() =>
-            {
-                CliError::NotBroken(problem.clone())
-            }
-            404 if let Some(policies) = problem["policies"].as_array()
-                && (problem["code"] == "unknown_policy" || policies.is_empty()) =>
-            {
-                CliError::UnknownPolicy {
-                    detail: detail.into(),
-                    has_others: !policies.is_empty(),
-                }
-            }
-            _ if let Some("unknown_path" | "method_not_allowed") = problem["code"].as_str() => {
-                CliError::Usage(format!(
-                    "{detail}; upgrade the sidecar to this version of pawl"
-                ))
-            }
-            404 if problem["code"] != "unknown_lease" => {
-                CliError::Usage(format!("{detail}; check --policy (PAWL_POLICY)"))
-            }
-            409 if problem["code"] == "already_done" => {
-                CliError::AlreadyDone(describe_success(&problem["done"]))
-            }
-            409 | 410 => CliError::Lost(detail.into()),
-            423 => match problem["reason"].as_str() {
-                Some("held" | "min_hold") => CliError::Held(detail.into()),
-                _ => CliError::Blocked(detail.into()),
-            },
-            503 if problem["code"] == "backend_recovering" => CliError::Recovering {
-                detail: detail.into(),
-                remaining: Duration::from_millis(problem["retryAfterMs"].as_u64().unwrap_or(0)),
-            },
-            422 if problem["field"] == "maxHold" && problem["maxMs"].is_u64() => {
-                let millis = problem["maxMs"].as_u64().unwrap_or_default();
-                CliError::AbovePolicyMaxHold(Duration::from_millis(millis))
-            }
-            422 if problem["code"] == "too_many_occurrences" => {
-                CliError::Usage(format!("{detail} (--keep)"))
-            }
-            422 => CliError::Usage(name_option(detail, &problem["field"])),
-            408 | 429 | 500.. => CliError::from_outage(problem),
-            _ => CliError::Usage(detail.into()),
-        }
+    /// Parses the body of a response, or the data of an event.
+    pub(crate) fn parse<T: DeserializeOwned>(&self, json: &[u8]) -> Result<T, CliError> {
+        serde_json::from_slice(json).map_err(|error| {
+            self.unreachable_error(if error.is_data() {
+                io::Error::other(format!("the response is not from a Pawl sidecar ({error})"))
+            } else {
+                error.into()
+            })
+        })
     }
 
     /// Builds the error for a sidecar that cannot be reached or sent no valid response.
@@ -99,9 +55,59 @@ impl SidecarClient<'_> {
     }
 }
 
+impl From<Problem<'static>> for CliError {
+    /// Converts a problem document, the API's error response, into an error.
+    fn from(problem: Problem<'static>) -> Self {
+        let detail = problem.detail.to_string();
+        let code: &str = &problem.code;
+
+        match problem.status {
+            401 => Self::Usage(format!("{detail}; check --token-file (PAWL_TOKEN_FILE)")),
+            _ if matches!(code, "no_lease" | "other_lease" | "holder_no_answer") => {
+                Self::NotBroken(Box::new(problem))
+            }
+            404 if let Some(policies) = &problem.policies
+                && (code == "unknown_policy" || policies.is_empty()) =>
+            {
+                Self::UnknownPolicy {
+                    detail,
+                    has_others: !policies.is_empty(),
+                }
+            }
+            _ if matches!(code, "unknown_path" | "method_not_allowed") => Self::Usage(format!(
+                "{detail}; upgrade the sidecar to this version of pawl"
+            )),
+            404 if code != "unknown_lease" => {
+                Self::Usage(format!("{detail}; check --policy (PAWL_POLICY)"))
+            }
+            409 if code == "already_done" => {
+                Self::AlreadyDone(problem.done.as_ref().map_or_default(describe_success))
+            }
+            409 | 410 => Self::Lost(detail),
+            423 => match problem.reason.as_deref() {
+                Some("held" | "min_hold") => Self::Held(detail),
+                _ => Self::Blocked(detail),
+            },
+            503 if code == "backend_recovering" => Self::Recovering {
+                detail,
+                remaining: Duration::from_millis(problem.retry_after_ms.unwrap_or(0)),
+            },
+            422 if let (Some("maxHold"), Some(max)) =
+                (problem.field.as_deref(), problem.max_ms) =>
+            {
+                Self::AbovePolicyMaxHold(Duration::from_millis(max))
+            }
+            422 if code == "too_many_occurrences" => Self::Usage(format!("{detail} (--keep)")),
+            422 => Self::Usage(name_option(&detail, problem.field.as_deref())),
+            408 | 429 | 500.. => Self::from_outage(&problem),
+            _ => Self::Usage(detail),
+        }
+    }
+}
+
 /// Rewrites the message about an invalid request field, so that it names the option instead.
-fn name_option(detail: &str, field: &Value) -> String {
-    let option = FIELD_OPTIONS.iter().find(|(name, _)| field == name);
+fn name_option(detail: &str, field: Option<&str>) -> String {
+    let option = FIELD_OPTIONS.iter().find(|(name, _)| field == Some(*name));
     let rewritten = option.and_then(|(name, option)| {
         // The sidecar's example is in JSON, which would be wrong on a command line.
         let problem = detail

@@ -4,7 +4,7 @@
 
 use std::{fs, io::Write, time::Duration};
 
-use serde_json::Value;
+use serde::de::DeserializeOwned;
 
 use super::{PendingResponse, SidecarClient, address::Connection};
 use crate::{clock, error::CliError};
@@ -13,31 +13,39 @@ const JSON: &str = "application/json";
 const NO_BODY: &str = "";
 
 impl SidecarClient<'_> {
-    pub(crate) fn get(&self, path: &str, timeout: Duration) -> Result<Value, CliError> {
+    pub(crate) fn get<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        timeout: Duration,
+    ) -> Result<T, CliError> {
         self.call("GET", path, NO_BODY, timeout)
     }
 
-    pub(crate) fn post(
+    pub(crate) fn post<T: DeserializeOwned>(
         &self,
         path: &str,
         body: &str,
         timeout: Duration,
-    ) -> Result<Value, CliError> {
+    ) -> Result<T, CliError> {
         self.call("POST", path, body, timeout)
     }
 
-    pub(crate) fn delete(&self, path: &str, timeout: Duration) -> Result<Value, CliError> {
+    pub(crate) fn delete<T: DeserializeOwned>(
+        &self,
+        path: &str,
+        timeout: Duration,
+    ) -> Result<T, CliError> {
         self.call("DELETE", path, NO_BODY, timeout)
     }
 
-    /// Sends a request, and returns the response body, or `null` if it is empty.
-    fn call(
+    /// Sends a request, and returns the response body. An empty one is parsed as `null`.
+    fn call<T: DeserializeOwned>(
         &self,
         method: &str,
         path: &str,
         body: &str,
         timeout: Duration,
-    ) -> Result<Value, CliError> {
+    ) -> Result<T, CliError> {
         let timeout_at = clock::now().saturating_add(timeout);
         self.send(method, path, JSON, body, timeout)?
             .wait_for_body(self, timeout_at)

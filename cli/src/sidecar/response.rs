@@ -6,8 +6,9 @@ use std::{
     time::Duration,
 };
 
+use pawl_api::Problem;
 use pawl_lock::Instant;
-use serde_json::Value;
+use serde::de::DeserializeOwned;
 
 use super::{SidecarClient, Socket};
 use crate::{clock, error::CliError, poll};
@@ -46,11 +47,11 @@ impl PendingResponse {
     }
 
     /// Blocks until the whole body has arrived, and returns it as [`Self::try_body`] does.
-    pub(crate) fn wait_for_body(
+    pub(crate) fn wait_for_body<T: DeserializeOwned>(
         mut self,
         sidecar: &SidecarClient<'_>,
         timeout_at: Instant,
-    ) -> Result<Value, CliError> {
+    ) -> Result<T, CliError> {
         loop {
             if let Some(result) = self.try_body(sidecar, timeout_at) {
                 return result;
@@ -61,11 +62,11 @@ impl PendingResponse {
 
     /// Returns the body once it is complete, or `null` if it is empty. Returns an error instead if
     /// the status is not a success, or if `timeout_at` has passed.
-    pub(crate) fn try_body(
+    pub(crate) fn try_body<T: DeserializeOwned>(
         &mut self,
         sidecar: &SidecarClient<'_>,
         timeout_at: Instant,
-    ) -> Option<Result<Value, CliError>> {
+    ) -> Option<Result<T, CliError>> {
         // Read the clock first, so that a response that arrived during a pause is no timeout.
         let is_timed_out = clock::time_until(timeout_at) == Duration::ZERO;
         self.receive();
@@ -75,8 +76,8 @@ impl PendingResponse {
         }
 
         Some(match self.is_success {
-            Some(true) if self.buffer.is_empty() => Ok(Value::Null),
-            Some(true) => self.parse_body(sidecar),
+            Some(true) if self.buffer.is_empty() => sidecar.parse(b"null"),
+            Some(true) => sidecar.parse(&self.buffer),
             _ => Err(self.failure(sidecar)),
         })
     }
@@ -125,19 +126,14 @@ impl PendingResponse {
         Some(String::from_utf8_lossy(&bytes).into_owned())
     }
 
-    fn parse_body(&self, sidecar: &SidecarClient<'_>) -> Result<Value, CliError> {
-        serde_json::from_slice(&self.buffer)
-            .map_err(|error| sidecar.unreachable_error(error.into()))
-    }
-
     /// Returns the error for a connection that has closed without the expected result.
     fn failure(&self, sidecar: &SidecarClient<'_>) -> CliError {
         if self.is_success != Some(false) {
             return sidecar.unreachable_error(ErrorKind::UnexpectedEof.into());
         }
 
-        match self.parse_body(sidecar) {
-            Ok(problem) => sidecar.problem_to_error(&problem),
+        match sidecar.parse::<Problem<'_>>(&self.buffer) {
+            Ok(problem) => problem.into(),
             Err(error) => error,
         }
     }

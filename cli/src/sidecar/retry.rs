@@ -3,8 +3,9 @@
 use std::{thread, time::Duration};
 
 use pawl_lock::Instant;
+use serde::de::DeserializeOwned;
 
-use super::SidecarClient;
+use super::{RESPONSE_TIMEOUT, SidecarClient};
 use crate::{clock, error::CliError};
 
 impl SidecarClient<'_> {
@@ -13,6 +14,11 @@ impl SidecarClient<'_> {
             max_outage: self.options.connect,
             failing_since: None,
         }
+    }
+
+    /// Sends a `GET` request as [`Self::with_retries`] does.
+    pub(crate) fn get_with_retries<T: DeserializeOwned>(&self, path: &str) -> Result<T, CliError> {
+        self.with_retries(|| self.get(path, RESPONSE_TIMEOUT))
     }
 
     /// Sends a request, and retries it while the sidecar or its backend is unavailable.

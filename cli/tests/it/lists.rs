@@ -12,8 +12,8 @@ use pawl_fixtures::{
 };
 use serde_json::{Value, json};
 
-/// Starts a server that gives these responses in turn. Returns the arguments that list its keys.
-fn serve_list(responses: impl Iterator<Item = (u16, Value)> + Send + 'static) -> String {
+/// Starts a server that gives these responses in turn. Returns the option that selects it.
+fn serve(responses: impl Iterator<Item = (u16, Value)> + Send + 'static) -> String {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
     let address = listener.local_addr().unwrap();
     thread::spawn(move || {
@@ -32,7 +32,12 @@ fn serve_list(responses: impl Iterator<Item = (u16, Value)> + Send + 'static) ->
         }
     });
 
-    format!("list --all --sidecar http://{address}")
+    format!("--sidecar http://{address}")
+}
+
+/// Like [`serve`], but returns the arguments that list the server's keys.
+fn serve_list(responses: impl Iterator<Item = (u16, Value)> + Send + 'static) -> String {
+    format!("list --all {}", serve(responses))
 }
 
 /// Runs `pawl list --all` against a server that gives these responses in turn, and returns its
@@ -117,6 +122,44 @@ fn a_long_list_needs_at_most_five_times_the_memory_of_its_output() {
         let output = fixture.read("out");
         assert_eq!(output.matches("tenant/").count(), PAGES * KEYS_PER_PAGE);
         assert!(5 * output.len() >= MEMORY_KIB * 1024, "{}", output.len());
+    }
+}
+
+#[test]
+fn unknown_members_and_reasons_are_accepted_and_passed_on() {
+    let holder = json!({ "owner": "ann", "mode": "new_mode", "new": [1] });
+    let key = json!({ "key": "k", "reason": "new_reason", "holders": [holder], "new": {} });
+    let lease = json!({
+        "key": "k", "owner": "ann", "mode": "new_mode", "state": "new_state", "fencingToken": 1,
+        "heldForMs": 1, "expiresInMs": 1, "signOfLife": "new_sign", "new": 1,
+    });
+    let overview = json!({
+        "policy": "p", "leases": [lease], "leaseCount": 1, "waiting": [], "waiters": 0, "new": 1,
+    });
+    let run = json!({ "policy": "p", "key": "k", "occurrence": "v1", "done": true, "new": 1 });
+
+    for (command, response, text) in [
+        ("who k", key.clone(), "k is unavailable (new_reason)"),
+        ("who --occurrence v1 k", run, "v1 of k is done"),
+        (
+            "list",
+            json!({ "policies": [overview], "new": 1 }),
+            "new_sign",
+        ),
+        (
+            "list --all",
+            json!({ "policy": "p", "keys": [key], "new": 1 }),
+            "new_reason",
+        ),
+    ] {
+        let option = serve(std::iter::repeat((200, response.clone())));
+        let output = |format| {
+            let arguments = format!("{command} {option} -o {format}");
+            CliFixture::new("").pawl(&arguments).assert_exit(0)
+        };
+
+        assert!(output("text").contains(text), "{command}");
+        assert_eq!(output("json").parse::<Value>().unwrap(), response);
     }
 }
 

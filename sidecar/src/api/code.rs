@@ -1,7 +1,7 @@
 //! The API's error codes, which `docs/errors.md` explains to users.
 
 use http::StatusCode;
-use pawl_kit::problem::Problem;
+use pawl_api::Problem;
 
 macro_rules! codes {
     ($($(#[doc = $doc:literal])+ $name:ident = $status:ident $code:literal $title:literal,)*) => {
@@ -22,6 +22,11 @@ macro_rules! codes {
                 match self {$(Self::$name => $code,)*}
             }
 
+            /// Returns the `type` of responses with this code.
+            const fn type_uri(self) -> &'static str {
+                match self {$(Self::$name => concat!("https://pawl.dev/problems/", $code),)*}
+            }
+
             /// Returns the HTTP status of responses with this code.
             pub const fn status(self) -> StatusCode {
                 match self {$(Self::$name => StatusCode::$status,)*}
@@ -37,8 +42,15 @@ macro_rules! codes {
 
 impl Code {
     /// Creates the problem details for an error with this code.
-    pub(super) fn problem(self, detail: &dyn std::fmt::Display) -> Problem {
-        Problem::new(self.status(), self.as_str(), self.title()).with_detail(detail.to_string())
+    pub(super) fn problem(self, detail: &dyn std::fmt::Display) -> Problem<'static> {
+        Problem {
+            type_uri: self.type_uri().into(),
+            code: self.as_str().into(),
+            title: self.title().into(),
+            status: self.status().as_u16(),
+            detail: detail.to_string().into(),
+            ..Problem::default()
+        }
     }
 }
 

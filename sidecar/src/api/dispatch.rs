@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use hyper::body::Incoming;
+use pawl_api::{Text, Version};
 use pawl_backends::Access;
 
 use super::{
@@ -17,9 +18,12 @@ use super::{
     status,
     step::NextStep,
     trace::OptionalTrace,
+    view,
 };
 
-const VERSION_BODY: &str = concat!(r#"{"version":""#, env!("CARGO_PKG_VERSION"), r#""}"#);
+const VERSION: Version<'_> = Version {
+    version: Text::Borrowed(env!("CARGO_PKG_VERSION")),
+};
 
 /// Reads a request, and calls its handler. Returns the next step and the request's trace.
 pub(super) async fn handle(
@@ -137,6 +141,6 @@ fn call_handler(
         ApiVerb::WatchLease => lease::watch(api, &lease()?),
         ApiVerb::Status => Ok(status::of_policy(api, policy()?)),
         ApiVerb::StatusOfAll => Ok(status::of_all(api, request.headers.authorization)),
-        ApiVerb::Version => Ok(NextStep::Respond(Response::json(VERSION_BODY.into()))),
+        ApiVerb::Version => Ok(NextStep::Respond(Response::json(view::to_json(&VERSION)))),
     }
 }

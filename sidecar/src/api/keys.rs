@@ -55,7 +55,7 @@ pub(super) fn list(
             Some(_) => None,
             None => engine.find_pause(&policy).await?,
         };
-        let pause = pause.map(|pause| view::PauseView::new(pause, engine.clock()));
+        let pause = pause.map(|pause| view::recovery_pause(pause, engine.clock()));
 
         let next_cursor = page.next_cursor.map(|next| seal_cursor(&list_id, next));
         let now = engine.clock().wall();

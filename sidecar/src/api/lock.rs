@@ -3,6 +3,7 @@
 use std::rc::Rc;
 
 use http::StatusCode;
+use pawl_api::Forgotten;
 use pawl_lock::{FencingToken, Key, backend::BusyReason, breaks::BrokenLease};
 
 use super::{
@@ -65,7 +66,7 @@ pub(super) fn inspect(api: &ApiState, policy: Rc<Policy>, key: Key) -> NextStep 
             &info,
             waiting_sidecars,
             &last_success,
-            pause.map(|pause| view::PauseView::new(pause, engine.clock())),
+            pause.map(|pause| view::recovery_pause(pause, engine.clock())),
             now,
         );
         Ok(Response {
@@ -102,8 +103,8 @@ pub(super) fn forget(
 ) -> NextStep {
     let engine = api.engine.clone();
     NextStep::Cancellable(Box::pin(async move {
-        let count = engine.forget(&policy, key, occurrence, wait).await?;
-        Ok(Response::json(view::render_forget(count)))
+        let forgotten = engine.forget(&policy, key, occurrence, wait).await?;
+        Ok(Response::json(view::to_json(&Forgotten { forgotten })))
     }))
 }
 
@@ -111,7 +112,8 @@ pub(super) fn forget(
 pub(super) fn overview(api: &ApiState, policy: Rc<Policy>, only_key: Option<Key>) -> NextStep {
     let engine = api.engine.clone();
     list(api, async move {
-        view::render_overview(&engine.overview(&policy, only_key.as_ref()).await)
+        let view = engine.overview(&policy, only_key.as_ref()).await;
+        view::to_json(&view::overview(&view))
     })
 }
 
