@@ -58,7 +58,10 @@ impl SidecarClient<'_> {
 impl From<Problem<'static>> for CliError {
     /// Converts a problem document, the API's error response, into an error.
     fn from(problem: Problem<'static>) -> Self {
-        let detail = problem.detail.to_string();
+        let detail = match problem.policies.as_deref() {
+            None | Some([]) => problem.detail.to_string(),
+            Some(names) => format!("{} (policies: {})", problem.detail, names.join(", ")),
+        };
         let code: &str = &problem.code;
 
         match problem.status {

@@ -57,6 +57,22 @@ fn who_and_list_show_the_holder() {
 }
 
 #[test]
+fn an_ambiguous_or_unknown_policy_gets_the_names_of_all() {
+    let fixture = CliFixture::new(MEMORY_BACKEND);
+    let other = fixture
+        .read("policies/p.yaml")
+        .replace("name: p", "name: q");
+    fixture.write("policies/q.yaml", &other);
+    let _sidecar = fixture.start_sidecar(&[]);
+
+    for args in ["list --all", "who k", "run k true", "list --policy typo"] {
+        fixture
+            .pawl(args)
+            .assert_exit_with(EXIT_USAGE, "(policies: p, q); check --policy");
+    }
+}
+
+#[test]
 fn break_ends_only_the_lease_that_was_meant() {
     let (fixture, _sidecar) = CliFixture::with_sidecar();
     let refusal = fixture.pawl("break k --reason r -y").assert_exit(1);
