@@ -6,7 +6,10 @@ use pawl_lock::Instant;
 use serde::de::DeserializeOwned;
 
 use super::{RESPONSE_TIMEOUT, SidecarClient};
-use crate::{clock, error::CliError};
+use crate::{clock, duration, error::CliError, print_stderr};
+
+/// How long a request may fail before that is reported. A sidecar that is starting needs less.
+const REPORT_DELAY: Duration = Duration::from_secs(1);
 
 impl SidecarClient<'_> {
     pub(crate) fn backoff(&self) -> RetryBackoff {
@@ -21,21 +24,31 @@ impl SidecarClient<'_> {
         self.with_retries(|| self.get(path, RESPONSE_TIMEOUT))
     }
 
-    /// Sends a request, and retries it while the sidecar or its backend is unavailable.
+    /// Sends a request, and retries it while the sidecar or its backend is unavailable. Says so
+    /// once, unless the outage is over in a moment.
     pub(crate) fn with_retries<T>(
         &self,
         send_request: impl Fn() -> Result<T, CliError>,
     ) -> Result<T, CliError> {
         let mut backoff = self.backoff();
+        let mut report_at = Some(clock::now().saturating_add(REPORT_DELAY));
         loop {
-            match send_request() {
+            let error = match send_request() {
                 Ok(response) => return Ok(response),
                 // Nobody can correct the settings of a private sidecar while it runs.
                 Err(error @ CliError::Misconfigured(_)) if self.private.is_some() => {
                     return Err(error);
                 }
-                Err(error) => thread::sleep(backoff.next_delay(error)?),
+                Err(error) => error,
+            };
+
+            let cause = error.to_string();
+            let delay = backoff.next_delay(error)?;
+            if report_at.take_if(|at| clock::now() >= *at).is_some() {
+                let limit = duration::format(backoff.max_outage);
+                print_stderr(format_args!("retrying for up to {limit}: {cause}"));
             }
+            thread::sleep(delay);
         }
     }
 }

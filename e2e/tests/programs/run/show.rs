@@ -1,6 +1,8 @@
-//! Tests what `pawl who` and `pawl list` show when two sidecars share a key.
+//! Tests what `pawl who` and `pawl list` show with a real server.
 
-use super::loss::SidecarPair;
+use pawl_fixtures::cli::CliFixture;
+
+use super::{loss::SidecarPair, servers::start_redis};
 
 #[test]
 fn who_counts_the_waiters_of_other_sidecars() {
@@ -29,5 +31,30 @@ fn only_the_holders_sidecar_shows_the_age_of_a_lease() {
         (&pair.remote, "list --all", " ON HOST FOR "),
     ] {
         fixture.pawl(args).assert_exit_with(0, text);
+    }
+}
+
+#[test]
+fn a_command_says_once_why_it_retries_and_then_shows_its_result() {
+    let (redis, backend) = start_redis();
+    let fixture = CliFixture::new(&backend);
+    let _sidecar = fixture.start_sidecar(&[]);
+    let private = format!("who k --backend {}", redis.url());
+    let commands = ["who k", "list --all", &private];
+    for command in commands {
+        let output = fixture.pawl(command).assert_exit(0);
+        assert!(!output.contains("retrying"), "{output}");
+    }
+
+    redis.kill();
+    let commands = commands.map(|command| fixture.pawl(&format!("{command} --connect 1h")));
+    for command in &commands {
+        command.wait_for_output("retrying for up to 1h: ");
+    }
+
+    redis.restart();
+    for mut command in commands {
+        let output = command.assert_exit(0);
+        assert_eq!(output.matches("retrying").count(), 1, "{output}");
     }
 }
