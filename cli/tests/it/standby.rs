@@ -45,7 +45,8 @@ fn a_standby_that_has_started_during_a_move_outlasts_the_deletion() {
     fixture.write("policies/p.withdrawn.yaml", withdrawal);
     let _sidecar = fixture.start_sidecar(&[]);
     let mut standby = fixture.run("--standby --policy p k", "true");
-    standby.wait_for_output("moving the policy");
+    standby.wait_for_output("the policy p is moving");
+    assert!(!standby.output().contains(".yaml"), "{}", standby.output());
 
     rename(&fixture, "policies/p.withdrawn.yaml", "withdrawn");
     standby.wait_for_output(WAITING);

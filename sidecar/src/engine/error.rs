@@ -2,6 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
+use pawl_crds::conditions::reasons;
 use pawl_lock::{
     BackendError, FencingToken, Key, LossReason, Occurrence, PolicyName,
     backend::{BusyReason, RetryAdvice},
@@ -32,7 +33,7 @@ pub enum EngineError {
     },
     /// The policy cannot be served because its file or its backend's configuration is invalid.
     /// Retries fail until that is fixed.
-    #[error("the policy {policy} was rejected ({reason}): {message}")]
+    #[error("the policy {policy} {}", describe_refusal(reason, message))]
     PolicyRefused {
         /// The name of the refused policy.
         policy: PolicyName,
@@ -395,6 +396,16 @@ impl LimitKind {
 /// The retry delay suggested to a caller that reached a limit other than [`LimitKind::Renewals`],
 /// or lost a key while waiting for others.
 pub(super) const DEFAULT_RETRY_AFTER: Duration = Duration::from_secs(1);
+
+/// Says why a policy is not served. The operator's withdrawal takes the place of the policy's file,
+/// but is no fault.
+fn describe_refusal(reason: &str, message: &str) -> String {
+    if reason == reasons::HELD_BACK {
+        "is moving, and grants locks again once the leases at its old location have ended".into()
+    } else {
+        format!("was rejected ({reason}): {message}")
+    }
+}
 
 impl EngineError {
     pub(super) const fn limit_reached(limit: LimitKind, max: usize) -> Self {
