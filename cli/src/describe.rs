@@ -29,7 +29,7 @@ pub(crate) fn describe_key(state: &KeyState<'_>) -> String {
     let holders = holders.join(" and ");
     let key = printable(&state.key);
 
-    match (state.reason.as_deref(), holders.as_str()) {
+    let text = match (state.reason.as_deref(), holders.as_str()) {
         (None, "") => format!("{key} is free"),
         (Some("held"), "") => format!("{key} is held"),
         (None | Some("held"), _) => format!("{key} is held by {holders}"),
@@ -41,8 +41,18 @@ pub(crate) fn describe_key(state: &KeyState<'_>) -> String {
             if holders.is_empty() {
                 return text;
             }
-            format!("{text}; it was granted to {holders}")
+            return format!("{text}; it was granted to {holders}");
         }
+    };
+
+    // A lease of the responding sidecar can last into a pause.
+    match state.pause {
+        Some(pause) => format!(
+            "{text}; {}; {}",
+            explain("recovering"),
+            describe_pause(pause)
+        ),
+        None => text,
     }
 }
 

@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 
 use crate::{
     clock,
-    describe::{describe_key, describe_success, holder_name, is_free},
+    describe::{describe_key, describe_pause, describe_success, holder_name, is_free},
     error::{CliError, EXIT_FAILURE},
     show::{OutputFormat, ShowOptions, WithJson},
     sidecar::{self, RESPONSE_TIMEOUT, SidecarClient},
@@ -62,12 +62,29 @@ pub(crate) fn show_run(
     } else {
         ("not done", EXIT_FAILURE)
     };
-    let (occurrence, key) = (printable(&run.occurrence), printable(&run.key));
-    let mut lines = vec![format!("the occurrence {occurrence} of {key} is {state}")];
+    let mut lines = vec![format!(
+        "the occurrence {} of {} is {state}",
+        printable(&run.occurrence),
+        printable(&run.key)
+    )];
     lines.extend(run.last_success.as_ref().map(describe_last_success));
+    if matches!(options.output, OutputFormat::Text) {
+        lines.extend(describe_possible_loss(&sidecar, key));
+    }
 
     options.print(&json, lines.join("\n"))?;
     Ok(exit_code)
+}
+
+/// Describes the recovery pause of a key, if it has one. Its mark may then be lost too.
+fn describe_possible_loss(sidecar: &SidecarClient<'_>, key: &Key) -> Option<String> {
+    match sidecar.get::<KeyState<'_>>(&sidecar.key_path("locks", key), RESPONSE_TIMEOUT) {
+        Ok(state) => Some(format!(
+            "grants are paused, because the backend may have lost locks and marks; {}",
+            describe_pause(state.pause?)
+        )),
+        Err(error) => Some(format!("whether grants are paused is unknown: {error}")),
+    }
 }
 
 /// Prints the holder of each permit of a key, and who waits for one.

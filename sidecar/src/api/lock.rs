@@ -32,12 +32,15 @@ pub(super) fn inspect(api: &ApiState, policy: Rc<Policy>, key: Key) -> NextStep 
             engine.last_success(&policy, &key),
             engine.inspect_others_of_local_key(&policy, &key)
         );
+        let mut pause = None;
+        if others.as_ref().is_some_and(|others| others.is_recovering) {
+            pause = engine.current_pause(&policy).await.ok();
+        }
         let mut info = if last_success.is_ok() {
             engine.inspect_admitted(&policy, &key).await?
         } else {
             engine.inspect(&policy, &key).await?
         };
-        let mut pause = None;
         if info.reason == Some(BusyReason::Recovering) {
             // In a Redis Cluster, the check also fails if another key's node is down.
             pause = engine.current_pause(&policy).await.ok();

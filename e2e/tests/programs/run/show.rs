@@ -58,3 +58,29 @@ fn a_command_says_once_why_it_retries_and_then_shows_its_result() {
         assert_eq!(output.matches("retrying").count(), 1, "{output}");
     }
 }
+
+#[test]
+fn who_shows_a_pause_at_the_holders_sidecar_and_with_an_occurrence() {
+    let (redis, backend) = start_redis();
+    // The holder notices its loss only at a renewal, which comes after the test.
+    let fixture = CliFixture::new(&format!("{backend}, lease: {{ttl: 10m, maxTtl: 10m}}"));
+    let sidecar = fixture.start_sidecar(&[]);
+    fixture.run("--once-for v1 job", "true").assert_exit(0);
+    sidecar.acquire("-/k", r#"{"owner":"ann"}"#);
+    for command in ["who k", "who --occurrence v1 job"] {
+        let output = fixture.pawl(command).assert_exit(0);
+        assert!(!output.contains("paused"), "{output}");
+    }
+
+    let _: String = redis.run(&["FLUSHALL"]);
+
+    for (command, code, state) in [
+        ("who k", 0, "k is held by ann"),
+        ("who --occurrence v1 job", 1, "v1 of job is not done"),
+    ] {
+        let output = fixture.pawl(command).assert_exit(code);
+        for text in [state, "grants are paused", "locks resume in "] {
+            assert!(output.contains(text), "{output}");
+        }
+    }
+}
