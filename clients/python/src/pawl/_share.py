@@ -39,7 +39,7 @@ class Share[Driver]:
         self.request = request
         self.keys = request.keys if outer else state.keys
         self.permit = None if outer else state.permit
-        self.caller = Caller()
+        self.caller: Caller
         """Who has entered the block of the share, or until then who has acquired it."""
         self.is_open = True
         """Whether an acquire may still nest inside this share."""
