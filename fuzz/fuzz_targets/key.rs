@@ -1,3 +1,5 @@
+//! Fuzzes [`pawl_fuzz_bodies::key`].
+
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|input: &[u8]| pawl_fuzz_bodies::key(input));
