@@ -6,8 +6,9 @@
 use std::fs::{self, File};
 use std::io;
 use std::net::SocketAddr;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::Stdio;
+use std::sync::LazyLock;
 use std::time::Duration;
 
 use rustix::process::{Pid, Signal, kill_process};
@@ -36,6 +37,14 @@ const LOG_TAIL_LINES: usize = 6;
 /// Prefixes of the environment variables that configure banks and sidecars. Children do not inherit
 /// these variables.
 const CONFIG_ENV_PREFIXES: [&str; 6] = ["BANK_", "LOCK_", "PAWL_", "USE_", "FENCING", "LOG_FORMAT"];
+
+/// Returns the path that this program had at the first call. Once a rebuild has replaced the file,
+/// Linux reports the path with the suffix " (deleted)".
+pub fn own_executable() -> Result<&'static Path, CommandError> {
+    static PATH: LazyLock<io::Result<PathBuf>> = LazyLock::new(std::env::current_exe);
+    PATH.as_deref()
+        .map_err(command_error("cannot find the path of this executable"))
+}
 
 /// Describes how to start and probe a child process.
 #[derive(Debug)]
@@ -66,8 +75,8 @@ pub struct ProcessSupervisor {
 impl ProcessSupervisor {
     /// Starts all programs and waits until they are ready. Cancel safe.
     pub async fn start(programs: Vec<ProcessSpec>) -> Result<Self, CommandError> {
-        let children: io::Result<Vec<Child>> = programs.iter().map(ProcessSpec::spawn).collect();
-        let children = children.map_err(command_error("cannot start a process"))?;
+        let children = programs.iter().map(ProcessSpec::spawn);
+        let children = children.collect::<Result<Vec<Child>, _>>()?;
 
         let supervisor = Self::default();
         for (program, mut child) in programs.into_iter().zip(children) {
@@ -106,13 +115,19 @@ impl Drop for ProcessSupervisor {
 
 impl ProcessSpec {
     /// Starts the program through `pawl-demo child`, so that it cannot outlive this process.
-    fn spawn(&self) -> io::Result<Child> {
-        let log = File::options()
+    fn spawn(&self) -> Result<Child, CommandError> {
+        let error_at =
+            |path: &Path| command_error(format!("cannot start {}: {}", self.name, path.display()));
+
+        let (stdout, stderr) = File::options()
             .create(true)
             .append(true)
-            .open(&self.log_file)?;
+            .open(&self.log_file)
+            .and_then(|log| Ok((log.try_clone()?, log)))
+            .map_err(error_at(&self.log_file))?;
 
-        let mut command = Command::new(std::env::current_exe()?);
+        let launcher = own_executable()?;
+        let mut command = Command::new(launcher);
         for (name, _) in std::env::vars_os() {
             let name_str = name.to_string_lossy();
             if CONFIG_ENV_PREFIXES
@@ -133,9 +148,10 @@ impl ProcessSpec {
             .process_group(0)
             .kill_on_drop(true)
             .stdin(Stdio::null())
-            .stdout(log.try_clone()?)
-            .stderr(log)
+            .stdout(stdout)
+            .stderr(stderr)
             .spawn()
+            .map_err(error_at(launcher))
     }
 
     /// Polls `/readyz` until it succeeds. Fails with the reason if the child exits or the timeout

@@ -12,7 +12,7 @@ use crate::bank::mode::LockMode;
 use crate::clock::{self, BootInstant};
 use crate::error::{CommandError, command_error};
 use crate::http::{HttpClient, HttpError};
-use crate::supervisor::{ProcessSpec, ProcessSupervisor, ports::free_address};
+use crate::supervisor::{ProcessSpec, ProcessSupervisor, own_executable, ports::free_address};
 use crate::units::format_duration;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(90);
@@ -68,8 +68,7 @@ impl ReplicaGroup {
         store: &str,
         count: usize,
     ) -> Result<Self, CommandError> {
-        let path = std::env::current_exe()
-            .map_err(command_error("cannot find the path of this executable"))?;
+        let path = own_executable()?;
         let sidecars = env.sidecars.urls.iter().cycle();
 
         let mut replicas = Vec::new();
@@ -84,7 +83,7 @@ impl ReplicaGroup {
 
             programs.push(ProcessSpec {
                 name: format!("bank {name}"),
-                path: path.clone(),
+                path: path.to_owned(),
                 subcommand: Some("bank"),
                 probe_address: address,
                 log_file: env.log_dir.join(format!("bank-{name}.log")),

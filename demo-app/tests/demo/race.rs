@@ -225,6 +225,53 @@ async fn no_child_outlives_the_race() {
     }
 }
 
+/// Runs the race from a hard link, and calls `change` with its path during the first lock mode.
+/// Returns the exit code and stderr.
+async fn run_race_while_changing(change: impl FnOnce(&Path)) -> (Option<i32>, String) {
+    let original = require_built("pawl-demo");
+    let dir = tempfile::tempdir_in(original.parent().unwrap()).unwrap();
+    let program = dir.path().join("linked-demo");
+    std::fs::hard_link(&original, &program).unwrap();
+
+    let mut command = Command::new(&program);
+    command.env_clear().arg("race").arg("--out").arg(dir.path());
+    command.args(["--replicas", "2", "--think", "200ms", "--sidecar-bin"]);
+    command.arg(require_built("pawl-sidecar"));
+
+    let change_later = async {
+        let log = dir.path().join("logs/bank-none-2.log");
+        wait_for("the banks have started")
+            .within(TIMEOUT)
+            .until(async || std::fs::read_to_string(&log).is_ok_and(|text| text.contains("wrote")))
+            .await;
+        change(&program);
+    };
+    let (output, ()) = tokio::join!(run_to_completion(command), change_later);
+    let stderr = String::from_utf8(output.stderr).unwrap();
+    (output.status.code(), stderr)
+}
+
+#[tokio::test]
+async fn the_race_continues_after_a_rebuild() {
+    let replace = |program: &Path| {
+        let rebuilt = program.with_extension("new");
+        std::os::unix::fs::symlink(require_built("pawl-demo"), &rebuilt).unwrap();
+        std::fs::rename(rebuilt, program).unwrap();
+    };
+
+    let (code, stderr) = run_race_while_changing(replace).await;
+    assert_eq!(code, Some(0), "{stderr}");
+}
+
+#[tokio::test]
+async fn the_race_names_its_executable_if_that_was_deleted() {
+    let delete = |program: &Path| std::fs::remove_file(program).unwrap();
+
+    let (code, stderr) = run_race_while_changing(delete).await;
+    assert_eq!(code, Some(1), "{stderr}");
+    assert!(stderr.contains("/linked-demo: No such file"), "{stderr}");
+}
+
 /// Starts a race with `--serve`, and waits until its page responds.
 async fn start_serving(out: &Path, arguments: &[&str]) -> (ChildGuard, HttpClient) {
     let address = format!("127.0.0.1:{}", free_port());
