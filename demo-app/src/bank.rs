@@ -13,6 +13,7 @@ use parking_lot::Mutex;
 use tokio::net::TcpListener;
 use tokio_util::sync::CancellationToken;
 
+use crate::clock::{self, BootInstant};
 use crate::error::{CommandError, command_error, usage_error};
 use crate::locks::LockProvider;
 use crate::retry::retry_with_timeout;
@@ -55,6 +56,8 @@ struct Bank {
     fencing: bool,
     /// The sidecar client. It is present only in the `sidecar` lock mode.
     locks: Option<LockProvider>,
+    /// Why the sidecar granted no locks at its last check.
+    lock_obstacle: Mutex<Option<String>>,
     /// The pause between reading the balance and writing it (`--think`). It stands in for an
     /// application's work, and makes concurrent requests overlap.
     think_time: Duration,
@@ -64,6 +67,7 @@ struct Bank {
     replica: String,
     /// The URL of this replica, for the live page.
     url: String,
+    started_at: BootInstant,
     /// The number of requests that are currently stalled by `X-Simulate-Delay`.
     delayed: AtomicU64,
     /// The number of deductions by result, which is `applied` or a problem's code.
@@ -84,9 +88,12 @@ pub async fn run(options: &BankOptions, stop: &CancellationToken) -> Result<(), 
         "the bank has started"
     );
 
+    timeline::record_first_sample(&bank).await;
+
     tokio::join!(
         server::serve(listener, server::all_routes(), &bank, stop),
         report::publish_loop(&bank, stop),
+        stop.run_until_cancelled(report::check_backend_loop(&bank)),
     );
 
     timeline::record_last_sample(&bank).await;
@@ -124,10 +131,12 @@ pub async fn serve_page(
         mode: LockMode::None,
         fencing: false,
         locks: None,
+        lock_obstacle: Mutex::default(),
         think_time: Duration::ZERO,
         retry_timeout: Duration::ZERO,
         replica: "pawl-demo race".to_owned(),
         url: format!("http://{address}"),
+        started_at: clock::now(),
         delayed: AtomicU64::new(0),
         deductions: Mutex::default(),
     };
@@ -172,10 +181,12 @@ async fn open(options: &BankOptions) -> Result<(Arc<Bank>, TcpListener), Command
         mode,
         fencing: options.fencing(),
         locks,
+        lock_obstacle: Mutex::default(),
         think_time: options.think,
         retry_timeout: options.locks.lock_wait.max(Duration::from_secs(1)),
         replica,
         url: advertised.unwrap_or_else(|| format!("http://{address}")),
+        started_at: clock::now(),
         delayed: AtomicU64::new(0),
         deductions: Mutex::default(),
     };

@@ -15,9 +15,9 @@ use crate::store::{AccountSums, DeductionSums, MIXED_LOCKS, ModeResult, StoreErr
 /// their locks.
 pub(super) async fn build(bank: &Bank) -> Result<Value, StoreError> {
     let summary = bank.store.summary(MAX_DISPLAYED).await?;
-    let mut replicas = bank.store.monitoring.reports(MAX_REPORT_AGE_MS).await?;
-    let timeline = timeline::history(bank, &summary, &replicas).await?;
+    let timeline = timeline::history(bank, &summary).await?;
 
+    let mut replicas = bank.store.monitoring.reports(MAX_REPORT_AGE_MS).await?;
     for report in &mut replicas {
         if let Ok(mode) = LockMode::deserialize(&report["mode"]) {
             report["label"] = mode.label_on(report["locks"]["backend"].as_str()).into();
@@ -116,12 +116,16 @@ fn merge_locks(reports: &[Value]) -> Value {
         latest.insert(lease["key"].as_str(), lease);
     }
 
-    let waiters = all_locks().filter_map(|locks| locks["waiters"].as_u64());
+    // Replicas that share a sidecar report the same waiters.
+    let waiters: BTreeMap<String, u64> = all_locks()
+        .filter_map(|locks| Some((locks["source"].to_string(), locks["waiters"].as_u64()?)))
+        .collect();
+
     let down = reports.iter().filter(|report| report["sidecar"] == "down");
     json!({
         "leases": latest.into_values().collect::<Vec<_>>(),
         "isTruncated": all_locks().any(|locks| locks["isTruncated"] == true),
-        "waiters": waiters.max().unwrap_or(0),
+        "waiters": waiters.values().sum::<u64>(),
         "unknownReplicas": down.map(|report| &report["name"]).collect::<Vec<_>>(),
     })
 }

@@ -17,6 +17,9 @@ use crate::clock;
 
 /// How often a replica writes its report.
 const REPORT_INTERVAL: Duration = Duration::from_millis(700);
+/// The pause between two checks of the sidecar's backend. Unlike a report, a check costs that
+/// server some work.
+const CHECK_INTERVAL: Duration = Duration::from_secs(3);
 /// A replica whose last report is older than this is not displayed.
 pub(super) const MAX_REPORT_AGE_MS: i64 = 4000;
 /// The maximum number of accounts, and of locks per replica, that the page displays.
@@ -34,16 +37,28 @@ pub(super) async fn publish_loop(bank: &Bank, stop: &CancellationToken) {
         {
             tracing::warn!(%error, "failed to write the replica's report");
         }
+
+        // The sample follows the pause, so that the other replicas have reported since the start.
+        stop.run_until_cancelled(tokio::time::sleep(REPORT_INTERVAL))
+            .await;
         if let Err(error) = timeline::record_sample(bank).await {
             tracing::warn!(%error, "failed to record a sample for the timeline");
         }
-
-        stop.run_until_cancelled(tokio::time::sleep(REPORT_INTERVAL))
-            .await;
     }
 
     if let Err(error) = bank.store.monitoring.delete_report(&bank.replica).await {
         tracing::warn!(%error, "failed to delete the replica's report; it remains until it expires");
+    }
+}
+
+/// Keeps checking whether the sidecar grants locks. A check can take seconds, so the reports do not
+/// wait for it. This function is cancel safe.
+pub(super) async fn check_backend_loop(bank: &Bank) {
+    let Some(locks) = &bank.locks else { return };
+    loop {
+        let obstacle = locks.inspector.find_obstacle().await;
+        *bank.lock_obstacle.lock() = obstacle;
+        tokio::time::sleep(CHECK_INTERVAL).await;
     }
 }
 
@@ -67,6 +82,7 @@ pub(super) async fn build_report(bank: &Bank) -> Value {
         "mode": bank.mode.name(),
         "fencing": bank.fencing,
         "sidecar": sidecar,
+        "lockObstacle": *bank.lock_obstacle.lock(),
         "locks": locks,
         "delayed": bank.delayed.load(Ordering::Relaxed),
         "deductions": *bank.deductions.lock(),
@@ -88,6 +104,7 @@ fn summarize_locks(locks: &Value) -> Value {
         })
     });
     json!({
+        "source": locks["source"],
         "backend": locks["backend"],
         "leases": displayed.collect::<Vec<_>>(),
         "isTruncated": leases.len() > MAX_DISPLAYED,

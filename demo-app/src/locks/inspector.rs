@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use hyper::{Method, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use crate::http::{HttpClient, HttpError};
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long the sidecar's check may take before its backend counts as unresponsive.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(4);
 /// The initial interval at which a waiting request checks whether the backend is available.
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// The interval doubles after each check that finds no outage, up to this maximum.
@@ -19,24 +21,46 @@ const MAX_POLL_INTERVAL: Duration = Duration::from_secs(5);
 #[derive(Debug)]
 pub struct SidecarInspector {
     http: HttpClient,
-    policy_path: String,
+    /// The port or the socket's path, which differs between the sidecars of one host.
+    endpoint: String,
+    policy: String,
     token_file: Option<PathBuf>,
 }
 
 impl SidecarInspector {
     /// Creates an inspector for `policy` on the sidecar at `url`.
     pub fn new(url: &str, policy: &str, token_file: Option<PathBuf>) -> Result<Self, HttpError> {
+        let (_, endpoint) = url.rsplit_once(':').unwrap_or_default();
         Ok(Self {
             http: HttpClient::new(url)?,
-            policy_path: format!("/v1/locks/{policy}"),
+            endpoint: endpoint.trim_end_matches('/').to_owned(),
+            policy: policy.to_owned(),
             token_file,
         })
     }
 
     /// Lists the sidecar's leases and waiters, or returns `None` if the request fails.
+    ///
+    /// The added field `source` is equal in all lists of one sidecar and policy.
     pub async fn list_locks(&self) -> Option<Value> {
-        let (status, locks) = self.get(&self.policy_path).await?;
+        let (status, mut locks) = self.get(&format!("/v1/locks/{}", self.policy)).await?;
+        let source = json!([locks["host"], self.endpoint, locks["policy"]]);
+        locks.as_object_mut()?.insert("source".to_owned(), source);
         status.is_success().then_some(locks)
+    }
+
+    /// Makes the sidecar check its backend, and returns why it grants no locks. Returns `None` if
+    /// it grants them, or if the request fails.
+    pub async fn find_obstacle(&self) -> Option<String> {
+        let path = format!("/v1/status/{}", self.policy);
+        let Ok(response) = tokio::time::timeout(STATUS_TIMEOUT, self.get(&path)).await else {
+            return Some(format!(
+                "the backend has not responded within {STATUS_TIMEOUT:?}"
+            ));
+        };
+
+        let (_, status) = response?;
+        status["policies"][0]["detail"].as_str().map(str::to_owned)
     }
 
     /// Polls a key, and returns the sidecar's explanation once the backend has been unavailable for
@@ -46,7 +70,7 @@ impl SidecarInspector {
     /// then. The bank's callers should not wait for that long.
     pub async fn wait_for_outage(&self, key: &str) -> String {
         let key = utf8_percent_encode(key, NON_ALPHANUMERIC);
-        let path = format!("{}/{key}", self.policy_path);
+        let path = format!("/v1/locks/{}/{key}", self.policy);
         let mut interval = MIN_POLL_INTERVAL;
         let mut was_unavailable = false;
 

@@ -189,7 +189,7 @@ impl RowSnapshot {
 }
 
 /// Sums over all accounts.
-#[derive(Debug, Default, PartialEq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Serialize, Deserialize)]
 #[serde(rename_all(serialize = "camelCase"))]
 pub struct AccountTotals {
     /// The sum of the actual balances, in units.

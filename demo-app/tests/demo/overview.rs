@@ -1,8 +1,10 @@
 //! Tests of the data behind the live page. The page itself is tested in `e2e/tests/programs/demo/`.
 
+use futures::future::select_all;
+use hyper::Method;
 use pawl_demo::store::{Account, BankStore, RowChanges, RowId, WriteContext};
 use pawl_fixtures::{
-    demo::{BankProcess, TIMEOUT, sqlite_store, store_checks::open_store},
+    demo::{BankProcess, TIMEOUT, sqlite_store, start_sidecar, store_checks::open_store},
     wait::wait_for,
 };
 use rustix::process::Signal;
@@ -161,6 +163,95 @@ async fn the_timeline_has_a_loss_from_right_before_a_shutdown() {
     let last = store.monitoring.samples().await.unwrap().pop().unwrap();
     assert_eq!(last["totals"]["lostUpdates"], 1.0);
     assert_eq!(last["modes"], json!(["none"]));
+}
+
+/// Waits for three more samples, and returns the timeline with the labels of its phases. Gaps are
+/// left out, because a busy machine can cause them.
+async fn fetch_later_timeline(bank: &BankProcess) -> (Value, Vec<String>) {
+    let fetch = async || bank.get("/api/timeline").await.1;
+    let count = |timeline: &Value| timeline["samples"].as_array().unwrap().len();
+    let expected = count(&fetch().await) + 3;
+    wait_for("the timeline has more samples")
+        .within(TIMEOUT)
+        .until(async || count(&fetch().await) >= expected)
+        .await;
+
+    let timeline = fetch().await;
+    let phases = timeline["phases"].as_array().unwrap().iter();
+    let mut labels: Vec<String> = phases
+        .filter(|phase| phase["kind"] != "gap")
+        .map(|phase| phase["label"].as_str().unwrap().to_owned())
+        .collect();
+    labels.dedup();
+    (timeline, labels)
+}
+
+#[tokio::test]
+async fn the_phase_of_a_killed_replica_ends_when_the_next_one_starts() {
+    // The replica that is first by name takes the samples.
+    for next_name in ["a", "b", "c"] {
+        let dir = tempfile::tempdir().unwrap();
+        let path = sqlite_store(dir.path());
+        let store = open_store(&path, None).await.unwrap();
+        store.open_account("ann", 1000).await.unwrap();
+        let killed = BankProcess::start(&path, &["--name", "b", "--lock-mode", "none"]).await;
+        wait_for("the replica has a phase")
+            .within(TIMEOUT)
+            .until(async || store.monitoring.samples().await.unwrap().len() > 1)
+            .await;
+
+        overlap(&store, "ann", &["none", "none"]).await;
+        drop(killed);
+        let next = BankProcess::start(&path, &["--name", next_name, "--lock-mode", "row"]).await;
+
+        let (timeline, labels) = fetch_later_timeline(&next).await;
+        assert_eq!(labels, ["No lock", "Row lock"], "{timeline}");
+        let phases = timeline["phases"].as_array().unwrap();
+        let locked = phases.iter().find(|phase| phase["kind"] == "locked");
+        let bar_end = timeline["losses"][0]["toMs"].as_i64().unwrap();
+        assert!(Some(bar_end) <= locked.unwrap()["fromMs"].as_i64());
+    }
+}
+
+#[tokio::test]
+async fn a_replica_that_keeps_running_shares_the_phase_of_a_new_one() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = sqlite_store(dir.path());
+    let _old = BankProcess::start(&path, &["--name", "b", "--lock-mode", "none"]).await;
+    let new = BankProcess::start(&path, &["--name", "a", "--lock-mode", "row"]).await;
+
+    let (timeline, labels) = fetch_later_timeline(&new).await;
+    assert_eq!(labels.last().unwrap(), "No lock + Row lock", "{timeline}");
+}
+
+#[tokio::test]
+async fn the_waiters_of_each_sidecar_count_once() {
+    let dir = tempfile::tempdir().unwrap();
+    let path = sqlite_store(dir.path());
+    let (shared, own) = (start_sidecar(), start_sidecar());
+    let other_spelling = shared.url().replace("127.0.0.1", "localhost");
+    let mut banks = Vec::new();
+    for url in [shared.url(), other_spelling, own.url()] {
+        let options = ["--sidecar", &url, "--lock-ttl", "1m", "--lock-wait", "1m"];
+        banks.push(BankProcess::start(&path, &options).await);
+    }
+
+    // At each sidecar, one payment stalls with the lock. Five wait at one, and two at the other.
+    let delay = [("x-simulate-delay", "5m")];
+    let payers = banks.iter().flat_map(|bank| [bank; 3]);
+    let payments =
+        payers.map(|bank| Box::pin(bank.send(Method::POST, "/api/deduct", "{}", &delay)));
+
+    let all_have_reported = async || {
+        let (_, overview) = banks[0].get("/api/overview").await;
+        let replicas = overview["replicas"].as_array().unwrap().iter();
+        let waiters = replicas.filter_map(|report| report["locks"]["waiters"].as_u64());
+        (waiters.sum::<u64>() == 5 + 5 + 2 && overview["locks"]["waiters"] == 7).ok_or(overview)
+    };
+    tokio::select! {
+        (response, ..) = select_all(payments) => panic!("a payment has ended: {response:?}"),
+        () = wait_for("seven waiters").within(TIMEOUT).until_ok(all_have_reported) => {}
+    }
 }
 
 #[tokio::test]

@@ -4,6 +4,24 @@ import { clockTime, drawTimeline, number, phaseClasses, phaseElement, sinceLarge
 
 const $ = (id) => document.getElementById(id);
 
+// What the bank's problem codes mean. Any other code is shown as it is.
+const REFUSAL_REASONS = {
+  contended: "too many concurrent updates",
+  failed: "internal error",
+  insufficient: "balance too low",
+  lock_failed: "lock request rejected",
+  lock_held: "timed out waiting for the lock",
+  lock_lost: "lock lost before the write",
+  lock_unavailable: "locks unavailable",
+  overflow: "amount too large",
+  reopened: "account was reset",
+  stale: "outdated token",
+  status: "order not pending",
+  store_busy: "database busy",
+  store_unavailable: "database unreachable",
+  unconfirmed: "write not confirmed, possibly done",
+};
+
 // The latest response, and whether a request has failed since.
 let latest = null;
 let isStale = false;
@@ -114,10 +132,13 @@ function showTimelineNotes({ samples, losses, earlierLostUpdates }) {
   showNote("losses-note", sum + earlier);
 
   const balances = sinceLargeDeposit(samples);
-  const hasDropped = samples.slice(0, -balances.length).some(({ totals }) => totals.expected !== 0);
+  const dropped = samples.slice(0, -balances.length);
+  if (dropped.every(({ totals }) => totals.expected === 0)) return showNote("balances-note", null);
+
+  const jump = number.format(balances[0].totals.expected - dropped.at(-1).totals.expected);
   showNote(
     "balances-note",
-    hasDropped && `A large account was opened at ${clockTime(balances[0].atMs)}. The earlier balances are not drawn, because the jump would flatten the lines.`,
+    `At ${clockTime(balances[0].atMs)}, opening or resetting accounts raised the total by ${jump}. The earlier balances are not drawn, because the jump would flatten the lines.`,
   );
 }
 
@@ -133,22 +154,40 @@ function showAccounts({ accounts, accountSums }) {
   update($("account-sums"), ...accountSums.map((sums) => accountRow(sums.label, sums.label, sums)));
 }
 
-function sidecarTag(state) {
-  if (state === null) return "–";
-  return isStale ? tag("unknown", "quiet") : tag(state, state === "up" ? "good" : "bad");
+function isNotGranting({ sidecar, lockObstacle }) {
+  return !isStale && sidecar === "up" && Boolean(lockObstacle);
+}
+
+function sidecarTag(replica) {
+  if (replica.sidecar === null) return "–";
+  if (isStale) return tag("unknown", "quiet");
+  if (isNotGranting(replica)) return tag("grants no locks", "bad");
+  return tag(replica.sidecar, replica.sidecar === "up" ? "good" : "bad");
+}
+
+// Has a line for each reason why sidecars grant no locks.
+function describeObstacles(replicas) {
+  const groups = Map.groupBy(replicas.filter(isNotGranting), (r) => r.lockObstacle);
+  return [...groups].map(([obstacle, group]) => {
+    return `No locks are granted to ${group.map((r) => r.name).join(", ")}: ${obstacle}`;
+  }).join("\n");
 }
 
 function showReplicas({ replicas }) {
   update($("replicas"), ...replicas.map((r) => {
-    const done = r.deductions.applied ?? 0;
-    const refused = Object.values(r.deductions).reduce((sum, n) => sum + n, 0) - done;
+    const { applied: done = 0, ...refusals } = r.deductions;
+    const refused = Object.values(refusals).reduce((sum, n) => sum + n, 0);
+    const reasons = Object.entries(refusals).map(([code, n]) => `${REFUSAL_REASONS[code] ?? code}: ${number.format(n)}`);
     const name = element("span", "", r.name);
     name.title = `${r.url}, process ${r.pid}`;
 
     const mode = tag(r.label, r.mode === "none" ? "bad" : "");
     const fence = r.fencing ? tag("on", "good") : tag("off", "quiet");
-    return row(r.name, [name, mode, fence, sidecarTag(r.sidecar)], [done, refused].map(number.format));
+    const tableRow = row(r.name, [name, mode, fence, sidecarTag(r)], [done, refused].map(number.format));
+    tableRow.append(element("td", "", reasons.join("\n")));
+    return tableRow;
   }));
+  showNote("obstacle-note", describeObstacles(replicas));
 }
 
 // Says what the table of locks does not show.
@@ -216,18 +255,31 @@ function showConnection(problem) {
   $("link").className = `pill ${isStale ? "bad" : "good"}`;
 }
 
-async function fetchJson(path) {
-  const response = await fetch(path, { cache: "no-store", signal: AbortSignal.timeout(5000) });
+async function fetchJson(path, timeoutMs) {
+  const response = await fetch(path, { cache: "no-store", signal: AbortSignal.timeout(timeoutMs) });
   if (!response.ok) throw response;
   return response.json();
+}
+
+// Says why the request for the overview has failed.
+async function describeFailure(failure) {
+  if (failure instanceof Response) {
+    const { code, detail } = await failure.json().catch(() => ({}));
+    if (code === "store_unavailable") return "The bank cannot reach its database, so payments fail.";
+    return `The bank responds with error ${failure.status}${detail ? `: ${detail}` : ""}.`;
+  }
+
+  // The liveness probe needs no database.
+  const isAlive = failure.name === "TimeoutError" && await fetchJson("/livez", 1000).catch(() => false);
+  return isAlive ? "The bank’s database does not respond." : "The bank does not respond.";
 }
 
 async function refresh() {
   let problem = null;
   try {
-    latest = await fetchJson("/api/overview");
+    latest = await fetchJson("/api/overview", 5000);
   } catch (failure) {
-    problem = failure instanceof Response ? `The bank responds with error ${failure.status}.` : "The bank does not respond.";
+    problem = await describeFailure(failure);
   }
   setTimeout(refresh, document.hidden ? 5000 : 1000);
 
@@ -235,6 +287,11 @@ async function refresh() {
   show();
   showConnection(problem);
 }
+
+// The notice sticks to the top, and must not cover what a link or the keyboard scrolls to.
+new ResizeObserver(() => {
+  document.documentElement.style.scrollPaddingTop = `${$("notice").offsetHeight}px`;
+}).observe($("notice"));
 
 addEventListener("resize", show);
 refresh();

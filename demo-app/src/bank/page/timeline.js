@@ -118,8 +118,8 @@ function drawLostUpdates(plot, losses) {
   return [...drawGrid(plot, y, [0, max]), ...bars, title];
 }
 
-// Drops the samples from before the first account, or a large one, was opened. That jump would
-// flatten the lines.
+// Drops the samples from before the first account was opened, or before a large deposit. That jump
+// would flatten the lines.
 export function sinceLargeDeposit(samples) {
   const changes = samples.map((sample, index) => {
     return sample.totals.expected - (samples[index - 1] ?? sample).totals.expected;

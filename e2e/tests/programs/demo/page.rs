@@ -17,6 +17,7 @@ use rustix::process::Signal;
 use serde_json::{Value, json};
 
 mod browser;
+mod failures;
 mod stores;
 
 use browser::Browser;
@@ -290,7 +291,7 @@ async fn the_bands_differ_without_their_colours() {
 
 #[tokio::test]
 #[ignore = "needs Chromium"]
-async fn the_page_says_when_a_large_account_hides_the_earlier_balances() {
+async fn the_page_says_when_a_large_deposit_hides_the_earlier_balances() {
     let dir = tempfile::tempdir().unwrap();
     let bank = BankProcess::start(&sqlite_store(dir.path()), &["--lock-mode", "none"]).await;
     let wait_for_balance = async |balance: f64| {
@@ -306,9 +307,12 @@ async fn the_page_says_when_a_large_account_hides_the_earlier_balances() {
     let mut page = Browser::open(&bank.url).await;
     page.wait_for("#balances-note", &[]).await;
 
+    // The page cannot tell this from many small accounts that were opened in the same second.
+    wait_for_balance(1900.0).await;
     let large = json!({"userId": "cat", "amount": 1_000_000});
     bank.post("/api/balance/init", large).await;
-    let explains = |notes: &[String]| notes.concat().contains("earlier balances are not drawn");
+    let note = "accounts raised the total by 1,000,000. The earlier balances are not drawn";
+    let explains = |notes: &[String]| notes.concat().contains(note);
     page.wait_until("#balances-note", explains).await;
 }
 
