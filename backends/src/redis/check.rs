@@ -42,6 +42,7 @@ impl RedisBackend {
         }
 
         let mut findings = health::server_findings(&server, &self.config);
+        findings.extend(health::refusal_finding(&connection).await);
         findings.extend(self.recovery.finding(&connection).await?);
         Ok(findings)
     }

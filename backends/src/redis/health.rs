@@ -1,10 +1,13 @@
 //! The findings that a health check reports about a Redis server.
 
+use std::error::Error as _;
+
 use pawl_lock::backend::{Finding, status_reasons};
+use redis::RedisError;
 
 use super::{
     RedisConfig,
-    connection::{ServerInfo, ServerKind},
+    connection::{RedisConnection, ServerInfo, ServerKind},
 };
 
 /// The earliest plausible reading of a server's clock: 2020-01-01, in Unix milliseconds.
@@ -61,7 +64,7 @@ fn replica_finding(server: &ServerInfo, config: &RedisConfig) -> Option<Finding>
         let message = "a Redis primary has no replica, so it cannot fail over, and its locks are \
                        lost if it loses its data: add replicas";
         (status_reasons::SERVER_ALONE, message.to_owned())
-    } else if connected > 0 && required == 0 && !server.needs_replicas {
+    } else if connected > 0 && required == 0 && server.good_replicas.is_none() {
         let message = format!(
             "the Redis server has {connected} replicas, but grants do not wait for them, so a \
              failover may lose a lock: set waitReplicas to 1 or more, or set \
@@ -75,6 +78,43 @@ fn replica_finding(server: &ServerInfo, config: &RedisConfig) -> Option<Finding>
     Some(Finding {
         fails_acquires: connected < required,
         ..Finding::warning(reason, message)
+    })
+}
+
+/// Returns a finding if a server refuses the writes of new locks. This writes nothing itself, and
+/// relies on the connection's last `INFO`.
+pub(crate) async fn refusal_finding(connection: &RedisConnection) -> Option<Finding> {
+    let server = connection.server_info();
+    let is_full = server.eviction_policy.as_deref() == Some("noeviction")
+        && (server.max_memory).is_some_and(|limit| limit > 0 && server.counted_memory > limit);
+
+    let (reason, problem) = if is_full {
+        let problem = "it is out of memory: raise maxmemory, or delete other data";
+        (status_reasons::BACKEND_FULL, problem)
+    } else if server.good_replicas? == 0 || lacks_replicas(connection).await {
+        let problem = "it has too few replicas: add some, or lower min-replicas-to-write";
+        (status_reasons::REPLICAS_UNCONFIRMED, problem)
+    } else {
+        return None;
+    };
+
+    let name = connection.server_name();
+    let message = format!("the Redis server {name} refuses new locks, because {problem}");
+    Some(Finding {
+        fails_acquires: true,
+        ..Finding::warning(reason, message)
+    })
+}
+
+/// Returns whether a server with some replicas needs more. It then refuses any script that may
+/// write, even an empty one. A login that can only read never finds that out.
+async fn lacks_replicas(connection: &RedisConnection) -> bool {
+    let mut empty_script = redis::cmd("EVAL");
+    empty_script.arg("#!lua\n").arg(0);
+
+    connection.call(&empty_script).await.is_err_and(|error| {
+        let cause = error.source().and_then(|it| it.downcast_ref());
+        cause.and_then(RedisError::code) == Some("NOREPLICAS")
     })
 }
 

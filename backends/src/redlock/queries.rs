@@ -124,6 +124,7 @@ pub(super) async fn check(nodes: &Arc<NodeSet>) -> Result<Vec<Finding>, BackendE
 
     let mut findings = Vec::new();
     let mut eligible = 0;
+    let mut writable = 0;
     let mut responded = 0;
     let mut errors = Vec::new();
     let mut ineligible = Vec::new();
@@ -133,6 +134,8 @@ pub(super) async fn check(nodes: &Arc<NodeSet>) -> Result<Vec<Finding>, BackendE
             Ok((ineligibility, node_findings)) => {
                 responded += 1;
                 eligible += usize::from(ineligibility.is_none());
+                let refuses = node_findings.iter().any(|it| it.fails_acquires);
+                writable += usize::from(ineligibility.is_none() && !refuses);
                 ineligible.extend(ineligibility);
                 let name = nodes.node(index).name();
                 down.retain(|other| *other != name);
@@ -175,6 +178,7 @@ pub(super) async fn check(nodes: &Arc<NodeSet>) -> Result<Vec<Finding>, BackendE
     if nodes.quorum.is_majority(eligible) || recovers_at.is_some() {
         for finding in &mut findings {
             finding.is_fatal = false;
+            finding.fails_acquires &= !nodes.quorum.is_majority(writable);
         }
         findings.extend(recovers_at.map(|until| {
             let message = quorum_lost_finding(nodes, eligible).message;
@@ -238,6 +242,7 @@ async fn check_node(
             .as_ref()
             .and_then(|it| health::clock_finding(it.clock_millis)),
     );
+    findings.extend(health::refusal_finding(&connection).await);
     if server.replicas > Some(0) || server.is_replica {
         findings.push(Finding::warning(
             status_reasons::NODE_REPLICATED,

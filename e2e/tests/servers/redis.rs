@@ -25,6 +25,7 @@ mod race;
 pub(crate) mod recordings;
 mod recovery;
 mod reference;
+mod refused_writes;
 mod replicas;
 mod scripts;
 mod security;

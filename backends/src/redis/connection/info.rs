@@ -15,13 +15,15 @@ pub struct ServerInfo {
     /// The memory limit in bytes (`maxmemory`), or `None` if the server does not report it. With 0,
     /// there is no limit.
     pub max_memory: Option<u64>,
+    /// The memory in bytes that counts towards that limit.
+    pub counted_memory: u64,
     /// Whether the server is a replica, and so accepts no writes.
     pub is_replica: bool,
     /// The number of connected replicas, or `None` if the server does not report it.
     pub replicas: Option<u32>,
-    /// Whether the server refuses writes while too few replicas are connected
-    /// (`min-replicas-to-write`).
-    pub needs_replicas: bool,
+    /// The number of replicas that are up to date, if the server refuses writes while they are too
+    /// few (`min-replicas-to-write`). It does not report how many it needs.
+    pub good_replicas: Option<u32>,
     /// How long the server has been running, in whole seconds. Zero if it does not report that.
     pub uptime: Duration,
     /// The kind of server, or [`ServerKind::Standalone`] if it does not report one.
@@ -36,6 +38,7 @@ impl ServerInfo {
     /// Parses the response to `INFO`, ignoring unknown lines.
     pub fn parse(info: &str) -> Self {
         let mut server = Self::default();
+        let (mut used_memory, mut uncounted_memory) = (0_u64, 0);
         for line in info.lines() {
             let Some((name, value)) = line.trim_end().split_once(':') else {
                 continue;
@@ -45,11 +48,13 @@ impl ServerInfo {
                 "redis_version" => server.version = parse_version(value),
                 "maxmemory_policy" => server.eviction_policy = Some(value.to_owned()),
                 "maxmemory" => server.max_memory = value.parse().ok(),
+                "used_memory" => used_memory = value.parse().unwrap_or(0),
+                "mem_not_counted_for_evict" => uncounted_memory = value.parse().unwrap_or(0),
                 "role" => server.is_replica = value == "slave",
                 "redis_mode" | "server_mode" => server.kind = parse_kind(value),
                 "connected_slaves" => server.replicas = value.parse().ok(),
                 // This line is only present if `min-replicas-to-write` is not 0.
-                "min_slaves_good_slaves" => server.needs_replicas = true,
+                "min_slaves_good_slaves" => server.good_replicas = value.parse().ok(),
                 "uptime_in_seconds" => {
                     server.uptime = Duration::from_secs(value.parse().unwrap_or(0));
                 }
@@ -59,6 +64,7 @@ impl ServerInfo {
             }
         }
 
+        server.counted_memory = used_memory.saturating_sub(uncounted_memory);
         server
     }
 }
@@ -90,10 +96,11 @@ mod tests {
             version: (7, 0),
             eviction_policy: Some("noeviction".to_owned()),
             max_memory: None,
+            counted_memory: 0,
             is_replica: false,
             kind: ServerKind::Standalone,
             replicas: Some(2),
-            needs_replicas: false,
+            good_replicas: None,
             uptime: Duration::from_secs(77),
             is_loading: false,
             run_id: String::new(),
@@ -105,6 +112,8 @@ mod tests {
             (0, 0)
         );
         assert!(ServerInfo::parse("role:slave").is_replica);
+        let memory = "used_memory:900\nused_memory_peak:999\nmem_not_counted_for_evict:200";
+        assert_eq!(ServerInfo::parse(memory).counted_memory, 700);
 
         for (mode, kind) in [
             ("standalone", ServerKind::Standalone),
