@@ -11,6 +11,7 @@
 //!   longer than its remaining ttl.
 //! * **An unreachable or unavailable node** triggers a refresh of the map, because its replica may
 //!   have been promoted, or it may have left the cluster.
+//! * **A primary with the host `?`** has not announced a name. Only its keys are refused.
 //!
 //! This module only retries calls that were not applied. The cluster forwards hints to all nodes,
 //! so they arrive on each node's connection.
@@ -31,7 +32,7 @@ use pawl_lock::{
     backend::{
         AbandonRequest, AbandonResponse, AcquireRequest, AcquireResponse, BackendProfile,
         CallOutcome, ErrorCategory, EventHandler, Finding, KeyInspection, KeyPage, ReleaseRequest,
-        ReleaseResponse, RenewRequest, RenewResponse,
+        ReleaseResponse, RenewRequest, RenewResponse, status_reasons,
     },
     breaks::{BreakWrite, BreakableHold},
     mark::{Mark, MarkRequest, MarkResponse},
@@ -47,9 +48,12 @@ use super::{
     recovery::RecoveryMemory,
 };
 use crate::Scope;
-use errors::{ClusterRedirect, no_slots_error, parse_redirect, unfinished_migration_error};
+use errors::{
+    ClusterRedirect, no_slots_error, parse_redirect, unfinished_migration_error, unknown_host_error,
+};
 use map::HashSlotMap;
 pub(super) use member::ClusterMember;
+use shard::has_unknown_host;
 
 mod discovery;
 mod errors;
@@ -176,13 +180,25 @@ impl RedisClusterBackend {
         }
 
         self.refresh_map().await?;
-        self.map.lock().owner(slot).ok_or_else(|| {
-            BackendError::new(
-                ErrorCategory::Unavailable,
-                CallOutcome::NotApplied,
-                format!("no Redis Cluster node serves slot {slot}"),
-            )
+        let map = self.map.lock();
+        map.owner(slot).ok_or_else(|| {
+            let mut unreachable = map.unreachable().iter();
+            match unreachable.find(|((from, to), _)| (*from..=*to).contains(&slot)) {
+                Some((_, address)) => unknown_host_error(address),
+                None => BackendError::not_applied(
+                    ErrorCategory::Unavailable,
+                    format!("no Redis Cluster node serves slot {slot}"),
+                ),
+            }
         })
+    }
+
+    /// Fails if the slot map has a primary without a host.
+    fn check_hosts(&self) -> Result<(), BackendError> {
+        match self.map.lock().unreachable().first() {
+            Some((_, address)) => Err(unknown_host_error(address)),
+            None => Ok(()),
+        }
     }
 
     /// Runs a call on the node that serves `key`. Retries the call if it was not applied because
@@ -208,6 +224,9 @@ impl RedisClusterBackend {
 
             let is_out_of_time = start.elapsed() > MAX_RETRY_TIME;
             match parse_redirect(&error, &node.manager.endpoint().name()) {
+                Some(ClusterRedirect::Moved(address)) if has_unknown_host(&address) => {
+                    return Err(unknown_host_error(&address));
+                }
                 Some(ClusterRedirect::Moved(address)) if !is_out_of_time => {
                     self.reassign_slot(slot, &address)?;
                 }
@@ -273,7 +292,7 @@ impl RedisClusterBackend {
                 Ok(ranges) => {
                     let mut map = self.map.lock();
                     let mut nodes = HashMap::new();
-                    for (_, address) in &ranges {
+                    for (_, address) in ranges.iter().filter(|(_, it)| !has_unknown_host(it)) {
                         let node = self.get_or_create_node(map.nodes(), address)?;
                         nodes.insert(address.clone(), node);
                     }
@@ -426,10 +445,16 @@ impl Backend for RedisClusterBackend {
         let server_results = join_all(nodes.iter().map(|node| node.check_server())).await;
 
         // The probe script can only run on the node that serves its key.
-        let probe_node = self.slot_owner(self.scripts.hash_slot(PROBE_KEY)).await?;
-        let permission_findings = probe_node.check_permissions().await?;
+        let host_error = self.check_hosts().err();
+        let permission_findings = match self.slot_owner(self.scripts.hash_slot(PROBE_KEY)).await {
+            Err(_) if host_error.is_some() => Vec::new(),
+            probe_node => probe_node?.check_permissions().await?,
+        };
 
-        let mut findings: Vec<Finding> = Vec::new();
+        let mut findings = Vec::from_iter(host_error.map(|error| Finding {
+            fails_acquires: true,
+            ..Finding::warning(status_reasons::UNREACHABLE, error.to_string())
+        }));
         for result in server_results.into_iter().chain([Ok(permission_findings)]) {
             for finding in result? {
                 let severity = |it: &Finding| (it.recovers_at, it.fails_acquires);

@@ -10,7 +10,7 @@ use tokio::time::timeout;
 use super::{
     MAP_REQUEST_TIMEOUT, RedisClusterBackend,
     map::SlotRanges,
-    shard::{ListedNode, Shard, find_own_shard, list_shards},
+    shard::{ListedNode, Shard, find_own_shard, has_unknown_host, list_shards},
 };
 use crate::redis::connection::{
     RedisConnection, RedisConnectionManager, RedisEndpoint, ServerKind,
@@ -102,7 +102,7 @@ impl RedisClusterBackend {
     }
 }
 
-/// Returns all nodes but `except`, the primaries first.
+/// Returns all nodes with a host but `except`, the primaries first.
 fn other_nodes<'a>(
     shards: &'a [Shard],
     except: &'a ListedNode,
@@ -111,5 +111,5 @@ fn other_nodes<'a>(
     let replicas = shards.iter().flat_map(|shard| &shard.replicas);
     primaries
         .chain(replicas)
-        .filter(move |node| *node != except)
+        .filter(move |node| *node != except && !has_unknown_host(&node.address))
 }

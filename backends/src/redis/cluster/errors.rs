@@ -44,6 +44,16 @@ pub(super) fn unfinished_migration_error(slot: u16) -> BackendError {
     BackendError::not_applied(ErrorCategory::Unavailable, message)
 }
 
+/// Creates the error for the keys of a primary that the Cluster lists with the host `?`.
+pub(super) fn unknown_host_error(address: &str) -> BackendError {
+    let message = format!(
+        "the Redis Cluster lists a primary without a host ({address}), so its keys cannot be \
+         locked: set cluster-announce-hostname on each node, or cluster-preferred-endpoint-type ip"
+    );
+    BackendError::not_applied(ErrorCategory::Config, message)
+        .with_reason(status_reasons::UNREACHABLE)
+}
+
 /// Creates the error for a node that has not joined the cluster, or has left it.
 pub(super) fn no_slots_error(address: &str) -> BackendError {
     let message = format!(

@@ -49,10 +49,11 @@ impl RedisClusterBackend {
         })
     }
 
-    /// Refreshes the slot map, however recent it is.
+    /// Refreshes the slot map, however recent it is. Fails if a primary could not be scanned.
     async fn refresh_map_now(&self) -> Result<(), BackendError> {
         *self.last_refresh.lock().await = None;
-        self.refresh_map().await
+        self.refresh_map().await?;
+        self.check_hosts()
     }
 
     /// Returns the fingerprint of the slot map, and its primaries in the order of their addresses.

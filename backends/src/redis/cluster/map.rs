@@ -19,6 +19,8 @@ pub(super) struct HashSlotMap<T> {
     indexed_nodes: Vec<T>,
     /// The nodes by address.
     nodes: HashMap<String, T>,
+    /// The ranges whose primary has no node, because its address is unusable.
+    unreachable: SlotRanges,
     /// A hash of the ranges and the reassignments that the map was built from.
     fingerprint: u64,
 }
@@ -33,13 +35,14 @@ impl<T> Default for HashSlotMap<T> {
             owners: Vec::new(),
             indexed_nodes: Vec::new(),
             nodes: HashMap::new(),
+            unreachable: Vec::new(),
             fingerprint: 0,
         }
     }
 }
 
 impl<T: Clone> HashSlotMap<T> {
-    /// Builds a map from a `CLUSTER SLOTS` response. `nodes` should contain every address in
+    /// Builds a map from a `CLUSTER SLOTS` response. `nodes` should contain every usable address in
     /// `ranges`.
     pub(super) fn new(ranges: &SlotRanges, nodes: HashMap<String, T>) -> Self {
         // Nodes may list the same ranges in different orders.
@@ -51,10 +54,12 @@ impl<T: Clone> HashSlotMap<T> {
             owners: vec![None; SLOT_COUNT.into()],
             indexed_nodes: Vec::new(),
             nodes,
+            unreachable: Vec::new(),
         };
 
         for ((from, to), address) in ranges {
             let Some(node) = map.nodes.get(address) else {
+                map.unreachable.push(((*from, *to), address.clone()));
                 continue;
             };
 
@@ -82,6 +87,11 @@ impl<T: Clone> HashSlotMap<T> {
     pub(super) fn owner(&self, slot: u16) -> Option<T> {
         let index = (*self.owners.get(usize::from(slot))?)?;
         self.indexed_nodes.get(usize::from(index)).cloned()
+    }
+
+    /// Returns the ranges of the primaries that have no node.
+    pub(super) const fn unreachable(&self) -> &SlotRanges {
+        &self.unreachable
     }
 
     /// Assigns one slot to another node.

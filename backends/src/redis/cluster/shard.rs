@@ -161,14 +161,20 @@ fn parse_node(node: &Value, queried_address: &str) -> Option<ListedNode> {
 
 /// Returns the `host:port` of a node that the node at `queried_address` has named.
 ///
-/// Redis writes an IPv6 address without brackets. If it does not know the node's host, or is
-/// configured not to name it, the client is to keep the host that it has used.
+/// Redis writes an IPv6 address without brackets. An empty host means that the client is to keep
+/// the host that it has used. The host `?` does not: see [`has_unknown_host`].
 pub(super) fn node_address(host: &str, port: u16, queried_address: &str) -> Option<String> {
     Some(match host {
-        "" | "?" => format!("{}:{port}", queried_address.rsplit_once(':')?.0),
+        "" => format!("{}:{port}", queried_address.rsplit_once(':')?.0),
         host if host.contains(':') => format!("[{host}]:{port}"),
         host => format!("{host}:{port}"),
     })
+}
+
+/// Returns whether an address leads nowhere, because the Cluster names its nodes by their host
+/// names, and this node has none.
+pub(super) fn has_unknown_host(address: &str) -> bool {
+    address.starts_with("?:")
 }
 
 #[cfg(test)]
@@ -203,7 +209,7 @@ mod tests {
 
     #[test]
     fn missing_host_defaults_to_the_queried_node() {
-        for unknown in [bulk_string(""), bulk_string("?"), Value::Nil] {
+        for unknown in [bulk_string(""), Value::Nil] {
             let response = Value::Array(vec![range(0, 16383, unknown, "a")]);
             let shards = parse_shards(&response, "seed:1").unwrap();
             assert_eq!(shards[0].primary.address, "seed:7000");

@@ -10,14 +10,17 @@ use pawl_e2e::{
         AcquireRequestExt as _, BackendHandle, assert_busy, assert_extended, is_wakeup,
         release_request, wait_for,
     },
-    server::{redis::RedisOptions, redis_cluster::RedisClusterSet},
+    server::{
+        redis::{RedisOptions, RedisServer},
+        redis_cluster::RedisClusterSet,
+    },
     stalls::StallMeter,
 };
 use pawl_lock::backend::{BackendEvent, CallOutcome, ErrorCategory};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::fixture::{
-    HEAD_KEY, attempt, documented_acl_rules, login, open_backend, open_cluster_backend,
+    HEAD_KEY, KEY, attempt, documented_acl_rules, login, open_backend, open_cluster_backend,
     start_server,
 };
 use crate::scenarios::stalls::STALL;
@@ -110,8 +113,8 @@ async fn a_hold_survives_the_migration_of_its_slot() {
     assert!(b.acquire_until_granted(&waiting).await.token > granted.token);
 }
 
-/// `MOVED` has an IPv6 address without brackets. It has no host, or `?`, if the client is to keep
-/// the one that it has used.
+/// `MOVED` has an IPv6 address without brackets. It has no host if the client is to keep the one
+/// that it has used.
 #[tokio::test]
 async fn a_redirect_is_followed_whatever_its_host() {
     let set = RedisClusterSet::start_with(
@@ -125,7 +128,7 @@ async fn a_redirect_is_followed_whatever_its_host() {
         },
     );
 
-    for (endpoint_type, host) in [("ip", "::1"), ("unknown-endpoint", ""), ("hostname", "?")] {
+    for (endpoint_type, host) in [("ip", "::1"), ("unknown-endpoint", "")] {
         for node in set.primaries() {
             let setting = "cluster-preferred-endpoint-type";
             let _: String = node.run(&["CONFIG", "SET", setting, endpoint_type]);
@@ -145,6 +148,73 @@ async fn a_redirect_is_followed_whatever_its_host() {
         assert_extended(sidecar.renew(&hold, granted.token).await);
         sidecar.expect_released(&hold, granted.token).await;
     }
+}
+
+/// The nodes name each other by host name, and one primary has none, so they call it `?`.
+#[tokio::test]
+async fn only_the_keys_of_a_primary_without_a_host_name_are_refused() {
+    const SETTING: &str = "cluster-announce-hostname";
+    let set = RedisClusterSet::start(Duration::from_mins(1));
+    let nodes = || set.primaries().iter().chain(set.replicas());
+    let [named, nameless] = [0, 1].map(|shard| {
+        let is_on_shard = |name: &String| {
+            let head = HEAD_KEY.replace(KEY, name);
+            set.locate_key(&head).0 == shard
+        };
+        let name = (0..100).map(|it| format!("key/{it}")).find(is_on_shard);
+        attempt().with_key(&name.unwrap())
+    });
+    let assert_refused = async |sidecar: &BackendHandle| {
+        let error = sidecar.expect_error(&nameless).await;
+        assert_eq!(error.outcome(), CallOutcome::NotApplied);
+        assert!(error.to_string().contains(SETTING), "{error}");
+    };
+
+    // This one learns of the primary from a redirect.
+    let running = open_with_seeds(set.addresses()[..1].to_vec());
+    let (_, slot) = set.locate_key(&HEAD_KEY.replace(KEY, nameless.key.as_str()));
+    let move_slot = |from, to| {
+        set.start_migration(slot, from, to);
+        set.finish_migration(slot, from, to);
+    };
+    move_slot(1, 0);
+    let token = running.acquire_until_granted(&named).await.token;
+
+    for node in nodes().filter(|it| it.port() != set.primaries()[1].port()) {
+        node.run::<()>(&["CONFIG", "SET", SETTING, "127.0.0.1"]);
+    }
+    for node in nodes() {
+        let endpoint_type = "cluster-preferred-endpoint-type";
+        node.run::<()>(&["CONFIG", "SET", endpoint_type, "hostname"]);
+    }
+    wait_for("the nodes to learn each other's names")
+        .until(async || {
+            let count = |node: &RedisServer| {
+                let listed: String = node.run(&["CLUSTER", "NODES"]);
+                listed.matches(",127.0.0.1").count()
+            };
+            nodes().all(|node| count(node) == 5)
+        })
+        .await;
+    move_slot(0, 1);
+    assert_refused(&running).await;
+    assert_extended(running.renew(&named, token).await);
+
+    // A seed is not trusted with its own address, because it may be a Service.
+    for seed in &set.addresses()[..2] {
+        let sidecar = open_with_seeds(vec![seed.clone()]);
+        sidecar.acquire_until_response(&named).await;
+        assert_refused(&sidecar).await;
+
+        let findings = sidecar.backend.check().await.unwrap();
+        let finding = findings.iter().find(|it| it.message.contains(SETTING));
+        assert!(finding.is_some_and(|it| it.fails_acquires && !it.is_fatal));
+        let error = sidecar.list_page("", None).await.unwrap_err();
+        assert!(error.to_string().contains(SETTING), "{error}");
+    }
+
+    set.primaries()[1].run::<()>(&["CONFIG", "SET", SETTING, "127.0.0.1"]);
+    running.acquire_until_granted(&nameless).await;
 }
 
 /// A node that is migrating a slot refuses commands for Redis keys that it does not have, even in
