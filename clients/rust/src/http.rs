@@ -5,7 +5,7 @@
 
 use std::collections::VecDeque;
 use std::future::poll_fn;
-use std::io::ErrorKind;
+use std::io::{self, ErrorKind};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
@@ -14,6 +14,7 @@ use std::time::Duration;
 use hyper::header::{ACCEPT, AUTHORIZATION, CONTENT_TYPE, HOST, HeaderValue};
 use hyper::http::request::Builder;
 use hyper::{Request, StatusCode};
+use rustix::io::Errno;
 
 use crate::background::Background;
 use crate::clock::{Clock, Instant};
@@ -177,7 +178,9 @@ impl HttpTransport {
 
         let exchange = Exchange::start(&self.pool, request);
         match self.clock.timeout_at(give_up_at, exchange).await {
-            Some(exchange) => exchange.map_err(|cause| self.unreachable(cause)),
+            Some(Ok(exchange)) => Ok(exchange),
+            Some(Err(cause)) if is_out_of_descriptors(&cause) => Err(out_of_descriptors(&cause)),
+            Some(Err(cause)) => Err(self.unreachable(cause)),
             None => Err(self.unreachable("timed out")),
         }
     }
@@ -191,6 +194,18 @@ impl HttpTransport {
     }
 }
 
+fn is_out_of_descriptors(error: &io::Error) -> bool {
+    let errno = Errno::from_io_error(error);
+    matches!(errno, Some(Errno::MFILE | Errno::NFILE))
+}
+
+fn out_of_descriptors(cause: &io::Error) -> Error {
+    Error::no_sidecar(format!(
+        "this process is out of file descriptors ({cause}); raise the limit with ulimit -n, \
+         because each lease needs two"
+    ))
+}
+
 /// Reads the bearer token. The sidecar creates the file when it starts, so it is not cached. It is
 /// tiny and local, so reading it is faster than a trip to the blocking pool.
 fn read_authorization(path: &Path) -> Result<HeaderValue, Error> {
@@ -199,6 +214,7 @@ fn read_authorization(path: &Path) -> Result<HeaderValue, Error> {
         ErrorKind::NotFound => {
             Error::no_sidecar(format!("{name} does not exist; is the sidecar up?"))
         }
+        _ if is_out_of_descriptors(&error) => out_of_descriptors(&error),
         _ => Error::invalid("unauthorized", format!("cannot read {name}: {error}")),
     })?;
 

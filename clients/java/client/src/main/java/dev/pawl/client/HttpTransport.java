@@ -126,9 +126,24 @@ final class HttpTransport implements Transport {
   }
 
   String describeFailure(Throwable error) {
+    if (isOutOfDescriptors(error)) {
+      return describeOutOfDescriptors(error);
+    }
     return ("the sidecar at %s is not responding (%s); "
             + "check that it is running and that PAWL_URL is its address")
         .formatted(url, error);
+  }
+
+  /** The JDK reports only the C library's text of EMFILE and ENFILE. The second one is musl's. */
+  private static boolean isOutOfDescriptors(Throwable error) {
+    String text = error.toString();
+    return text.contains("Too many open files") || text.contains("No file descriptors available");
+  }
+
+  private static String describeOutOfDescriptors(Throwable error) {
+    return ("this process is out of file descriptors (%s); "
+            + "raise the limit with ulimit -n, because each lease needs two")
+        .formatted(error);
   }
 
   /** Returns what the sidecar knows of a key. */
@@ -192,6 +207,9 @@ final class HttpTransport implements Transport {
     } catch (NoSuchFileException e) {
       throw UnavailableException.noSidecar(name + " does not exist; is the sidecar up?");
     } catch (IOException e) {
+      if (isOutOfDescriptors(e)) {
+        throw UnavailableException.noSidecar(describeOutOfDescriptors(e));
+      }
       throw new InvalidException("unauthorized", "cannot read " + name + ": " + e);
     }
 
