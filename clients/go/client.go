@@ -181,9 +181,8 @@ func (c *Client) TryLockAll(
 //
 // The errors are those of [Client.WithLock], and [ErrUnavailable] with the code "not_marked" if the
 // work succeeded but its mark is not confirmed. If the work returns nil after ctx is done, the
-// error matches ctx.Err(). Without [Keep], the work does not start if the key's last 256
-// occurrences all ran without it in the last 15 minutes. That is [ErrInvalid], with the code
-// "too_many_occurrences".
+// error matches ctx.Err(). After 256 runs of a key without [Keep] within 15 minutes, another such
+// run is refused for a day. That is [ErrInvalid], with the code "too_many_occurrences".
 func (c *Client) Once(
 	ctx context.Context, key string, work Work, options ...Option,
 ) (ran bool, err error) {

@@ -1,6 +1,7 @@
 package pawl
 
 import (
+	"cmp"
 	"slices"
 	"time"
 )
@@ -10,8 +11,10 @@ const (
 	maxOccurrences = 256
 	// defaultKeep is how long a named occurrence counts as done without Keep.
 	defaultKeep = 36_500 * 24 * time.Hour
-	// burstWindow is how long a run without Keep counts as part of a burst.
-	burstWindow = 15 * time.Minute
+	// A full mark of runs without Keep is a burst if they span at most burstSpan. It refuses
+	// another such run until its oldest one is burstLifetime old.
+	burstSpan     = 15 * time.Minute
+	burstLifetime = 24 * time.Hour
 )
 
 type jobID struct{ policy, key string }
@@ -21,43 +24,45 @@ type mark []markedRun
 
 type markedRun struct {
 	occurrence string
-	doneUntil  time.Time
-	// burstUntil is the zero time if the run had Keep.
-	burstUntil time.Time
+	doneAt     time.Time
+	keep       optionalDuration
 }
 
 // add returns the mark after a successful run.
 func (m mark) add(r *request) mark {
-	now := time.Now()
-	run := markedRun{occurrence: r.occurrence, doneUntil: now.Add(r.keep.value)}
-	if !r.keep.isSet {
-		run.doneUntil, run.burstUntil = now.Add(defaultKeep), now.Add(burstWindow)
-	}
-
 	m = slices.DeleteFunc(m, func(old markedRun) bool { return old.occurrence == r.occurrence })
-	m = append(m, run)
+	m = append(m, markedRun{occurrence: r.occurrence, doneAt: time.Now(), keep: r.keep})
 	return m[max(0, len(m)-maxOccurrences):]
 }
 
 // refusal returns why a run must not start, or nil if it may.
 func (m mark) refusal(r *request) error {
-	now := time.Now()
-	burstRemaining := burstWindow
 	for _, run := range m {
-		if run.occurrence == r.occurrence && now.Before(run.doneUntil) {
+		keep := cmp.Or(run.keep.value, defaultKeep)
+		if run.occurrence == r.occurrence && time.Since(run.doneAt) < keep {
 			return errAlreadyDone
 		}
-		burstRemaining = min(burstRemaining, run.burstUntil.Sub(now))
 	}
-	if r.keep.isSet || len(m) < maxOccurrences || burstRemaining <= 0 {
+
+	remaining := m.burstRemaining()
+	if r.keep.isSet || remaining <= 0 {
 		return nil
 	}
 
 	err := invalid("too_many_occurrences", "did not start the run: the key %s remembers only %d "+
-		"occurrences, and all of them ran in the last %v minutes, so one could run twice; give "+
-		"each item, such as a tenant or a message, a key of its own, under which it runs anew, "+
-		"or if the oldest occurrences may run again, set keep",
-		r.keys[0], maxOccurrences, burstWindow.Minutes())
-	err.RetryAfter = roundUp(burstRemaining)
+		"occurrences, and all of them ran within 15 minutes, so it refuses new ones for a day; "+
+		"give each item, such as a tenant or a day of a backfill, a key of its own, under which "+
+		"it runs anew, or if all runs may repeat, as they do when a loop over more than %[2]d "+
+		"items starts again, set keep", r.keys[0], maxOccurrences)
+	err.RetryAfter = roundUp(remaining)
 	return err
+}
+
+// burstRemaining returns how long the mark remains a burst, which is not positive if it is none.
+func (m mark) burstRemaining() time.Duration {
+	hasKeep := slices.ContainsFunc(m, func(run markedRun) bool { return run.keep.isSet })
+	if hasKeep || len(m) < maxOccurrences || m[len(m)-1].doneAt.Sub(m[0].doneAt) > burstSpan {
+		return 0
+	}
+	return burstLifetime - time.Since(m[0].doneAt)
 }

@@ -229,7 +229,7 @@ impl Acquire<Once> {
     /// most 400 days, and is required without an [`occurrence`](Self::occurrence).
     ///
     /// By default a success counts for a century. After 256 such runs within 15 minutes, a new one
-    /// fails with the code `too_many_occurrences`.
+    /// fails for a day, with the code `too_many_occurrences`.
     pub fn keep(mut self, duration: Duration) -> Self {
         self.request.keep = Some(duration);
         self

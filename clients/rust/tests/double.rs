@@ -212,7 +212,7 @@ async fn a_cancelled_job_stops_its_inner_lease_which_keeps_the_key() {
 }
 
 #[tokio::test(start_paused = true)]
-async fn a_burst_of_occurrences_is_refused_only_until_its_oldest_run_is_15_minutes_old() {
+async fn a_burst_of_occurrences_is_refused_only_until_its_oldest_run_is_a_day_old() {
     let locks = MemorySidecar::new().client();
     let run = async |number: u32| {
         let job = locks.once("k").occurrence(number.to_string());
@@ -222,12 +222,15 @@ async fn a_burst_of_occurrences_is_refused_only_until_its_oldest_run_is_15_minut
         run(number).await.unwrap();
     }
 
-    tokio::time::sleep(Duration::from_mins(14)).await;
+    tokio::time::sleep(Duration::from_hours(23)).await;
     let Err(RunError::Lock(refusal)) = run(256).await else {
         panic!("the mark is full of recent runs");
     };
-    assert_eq!(refusal.retry_after(), Some(Duration::from_mins(1)));
+    assert_eq!(refusal.retry_after(), Some(Duration::from_hours(1)));
 
-    tokio::time::sleep(Duration::from_mins(1)).await;
+    tokio::time::sleep(Duration::from_hours(1)).await;
     assert_eq!(run(256).await, Ok(OnceOutcome::Ran(())));
+
+    // The runs now span a day, so they are no burst.
+    assert_eq!(run(257).await, Ok(OnceOutcome::Ran(())));
 }

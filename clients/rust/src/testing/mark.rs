@@ -8,8 +8,10 @@ use crate::error::Error;
 use crate::request::AcquireRequest;
 
 const MAX_OCCURRENCES: usize = 256;
-/// For this long, a run without `keep` is not pushed out of a mark by a burst of such runs.
-const BURST_WINDOW: Duration = Duration::from_mins(15);
+/// A full mark of runs without `keep` is a burst if they span at most this long.
+const BURST_SPAN: Duration = Duration::from_mins(15);
+/// A burst refuses another run without `keep` until its oldest run is this old.
+const BURST_LIFETIME: Duration = Duration::from_hours(24);
 
 /// The last runs of a job that have succeeded, newest first. Expired ones keep their place.
 #[derive(Default)]
@@ -43,13 +45,18 @@ impl Mark {
             return Err(Error::invalid("already_done", "the job is already done"));
         }
 
-        let has_no_keep = request.keep.is_none() && self.0.iter().all(|run| run.keep.is_none());
-        match self.0.get(MAX_OCCURRENCES - 1) {
-            Some(oldest) if has_no_keep && now < oldest.done_at + BURST_WINDOW => {
-                Err(burst_error((oldest.done_at + BURST_WINDOW).since(now)))
-            }
+        match self.burst_end() {
+            Some(end) if request.keep.is_none() && now < end => Err(burst_error(end.since(now))),
             _ => Ok(()),
         }
+    }
+
+    /// If the runs are a burst, returns when that ends.
+    fn burst_end(&self) -> Option<Instant> {
+        let (newest, oldest) = (self.0.front()?, self.0.get(MAX_OCCURRENCES - 1)?);
+        let is_burst = newest.done_at.since(oldest.done_at) <= BURST_SPAN
+            && self.0.iter().all(|run| run.keep.is_none());
+        is_burst.then(|| oldest.done_at + BURST_LIFETIME)
     }
 }
 
@@ -65,9 +72,10 @@ fn burst_error(retry_after: Duration) -> Error {
         reason: None,
         detail: format!(
             "did not start the run: the key remembers only {MAX_OCCURRENCES} occurrences, and all \
-             of them ran in the last 15 minutes, so one could run twice; give each item, such as a \
-             tenant or a message, a key of its own, under which it runs anew, or if the oldest \
-             occurrences may run again, set keep"
+             of them ran within 15 minutes, so it refuses new ones for a day; give each item, such \
+             as a tenant or a day of a backfill, a key of its own, under which it runs anew, or if \
+             all runs may repeat, as they do when a loop over more than {MAX_OCCURRENCES} items \
+             starts again, set keep"
         ),
         retry_after: Some(retry_after),
     }

@@ -194,8 +194,8 @@ public final class LockOptions {
 
   /**
    * Sets how long a successful run of {@code once} counts as done, if it stays among the key's last
-   * 256 occurrences. By default that is a century, and a run is refused after 256 such runs within
-   * 15 minutes.
+   * 256 occurrences. By default that is a century, and after 256 such runs within 15 minutes,
+   * another one is refused for a day.
    *
    * @param keep up to 400 days from the end of the run, which is required without an occurrence
    * @return the new options

@@ -1,7 +1,6 @@
 package dev.pawl.client;
 
 import java.time.Duration;
-import java.util.Comparator;
 import java.util.LinkedHashMap;
 import java.util.Optional;
 import java.util.SequencedMap;
@@ -10,17 +9,19 @@ import java.util.SequencedMap;
 final class MemoryMark {
   private static final int MAX_OCCURRENCES = 256;
 
-  /** For this long, a run without {@code keep} is not pushed out by a burst of such runs. */
-  private static final Duration BURST_WINDOW = Duration.ofMinutes(15);
+  /** A full mark of runs without {@code keep} is a burst if they span at most this long. */
+  private static final Duration BURST_SPAN = Duration.ofMinutes(15);
 
-  private record Run(Moment doneUntil, Moment protectedUntil) {}
+  /** A burst refuses another run without {@code keep} until its oldest run is this old. */
+  private static final Duration BURST_LIFETIME = Duration.ofDays(1);
+
+  private record Run(Moment doneAt, Optional<Duration> keep) {}
 
   /** The oldest comes first. A run without an occurrence has the empty name. */
   private final SequencedMap<String, Run> runs = new LinkedHashMap<>();
 
   void add(String occurrence, Optional<Duration> keep) {
-    Moment protectedUntil = Moment.after(keep.isEmpty() ? BURST_WINDOW : Duration.ZERO);
-    runs.putLast(occurrence, new Run(Moment.after(keep.orElse(Durations.MAX)), protectedUntil));
+    runs.putLast(occurrence, new Run(Moment.now(), keep));
 
     if (runs.size() > MAX_OCCURRENCES) {
       runs.pollFirstEntry();
@@ -30,27 +31,37 @@ final class MemoryMark {
   /** Returns the event that ends a request whose run must not start. */
   Optional<Event> findRefusal(String occurrence, Optional<Duration> keep) {
     Run run = runs.get(occurrence);
-    if (run != null && !run.doneUntil().hasPassed()) {
+    if (run != null && !run.doneAt().plus(run.keep().orElse(Durations.MAX)).hasPassed()) {
       return Optional.of(new Event.AlreadyDone());
     }
-    if (keep.isPresent() || runs.size() < MAX_OCCURRENCES) {
-      return Optional.empty();
+
+    Duration delay = keep.isEmpty() ? burstRemaining() : Duration.ZERO;
+    return delay.isZero() ? Optional.empty() : Optional.of(new Event.Refused(burstError(delay)));
+  }
+
+  /** Returns how long the mark remains a burst, or zero if it is none. */
+  private Duration burstRemaining() {
+    if (runs.size() < MAX_OCCURRENCES
+        || runs.values().stream().anyMatch(run -> run.keep().isPresent())) {
+      return Duration.ZERO;
     }
 
-    return runs.values().stream()
-        .map(each -> each.protectedUntil().remaining())
-        .min(Comparator.naturalOrder())
-        .filter(Duration::isPositive)
-        .map(delay -> new Event.Refused(burstError(delay)));
+    Moment oldest = runs.firstEntry().getValue().doneAt();
+    Moment newest = runs.lastEntry().getValue().doneAt();
+    boolean isBurst = newest.since(oldest).compareTo(BURST_SPAN) <= 0;
+    return isBurst ? oldest.plus(BURST_LIFETIME).remaining() : Duration.ZERO;
   }
 
   private static InvalidException burstError(Duration delay) {
     String message =
         "did not start the run: the key remembers only "
             + MAX_OCCURRENCES
-            + " occurrences, and all of them ran in the last 15 minutes, so one could run twice;"
-            + " give each item, such as a tenant or a message, a key of its own, under which it"
-            + " runs anew, or if the oldest occurrences may run again, set keep";
+            + " occurrences, and all of them ran within 15 minutes, so it refuses new ones for a"
+            + " day; give each item, such as a tenant or a day of a backfill, a key of its own,"
+            + " under which it runs anew, or if all runs may repeat, as they do when a loop over"
+            + " more than "
+            + MAX_OCCURRENCES
+            + " items starts again, set keep";
     return new InvalidException("too_many_occurrences", message, "", delay, null, null);
   }
 }
