@@ -41,8 +41,8 @@ func (c *Client) acquire(
 
 		// Time in the queue is not part of an outage, so a caller that has waited for hours still
 		// survives a restart of the sidecar.
-		failedAt := startedAt
-		if time.Since(calledAt) < wait {
+		failedAt, isWaiting := startedAt, time.Since(calledAt) < wait
+		if isWaiting {
 			failedAt = time.Now().Add(-failure.silence)
 		}
 		if outageStart.IsZero() || failedAt.Sub(startedAt) > c.retryFor {
@@ -50,7 +50,8 @@ func (c *Client) acquire(
 		}
 
 		left := c.retryFor - time.Since(outageStart)
-		if left <= 0 {
+		pauseOutlasts := failure.Code == "backend_recovering" && failure.RetryAfter > left
+		if left <= 0 || pauseOutlasts && !isWaiting && !r.skipIfHeld {
 			return nil, err
 		}
 		c.log().DebugContext(ctx, "retrying the acquire", "keys", r.keys, "error", err)

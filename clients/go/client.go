@@ -59,7 +59,8 @@ func WithTokenFile(path string) ClientOption {
 
 // WithRetryFor sets how long an acquire is retried while it fails with [ErrUnavailable], even if
 // its [Wait] is shorter. The default is 10 s, or 0 with a [MemorySidecar]. It does not apply to
-// [Client.TryLock].
+// [Client.TryLock]. After the wait, a recovery pause that outlasts this time is not retried, except
+// with [SkipIfHeld].
 func WithRetryFor(d time.Duration) ClientOption {
 	return func(s *settings) { s.retryFor = optionalDuration{d, true} }
 }

@@ -69,12 +69,15 @@ async fn acquire_with_retries(client: &Client, request: &AcquireRequest) -> Resu
         }
 
         let give_up_at = *outage_limit.get_or_insert(failed_at + client.retry_for);
-        if clock.now() >= give_up_at {
+        let left = clock.until(give_up_at);
+        let pause_outlasts =
+            error.code() == "backend_recovering" && error.retry_after() > Some(left);
+        if left.is_zero() || (pause_outlasts && !is_waiting && !request.skip_if_held) {
             return Err(error);
         }
         debug!(keys = ?request.keys, %error, "retrying the acquire");
 
-        clock.sleep(delay.min(clock.until(give_up_at))).await;
+        clock.sleep(delay.min(left)).await;
         delay = (2 * delay).min(MAX_RETRY_DELAY);
         if let (Wait::For(rest), Some(until)) = (&mut request.wait, wait_until) {
             *rest = clock.until(until);

@@ -188,7 +188,8 @@ impl ClientBuilder {
 
     /// Sets how long an acquire is retried while it fails with [`Error::Unavailable`], even if its
     /// `wait` is shorter. Time in the queue does not count. Default: 10 s, or zero with a test
-    /// double. It does not apply to [`Client::try_lock`].
+    /// double. It does not apply to [`Client::try_lock`]. After the wait, a recovery pause that
+    /// outlasts this time is not retried, except with [`skip_if_held`](Acquire::skip_if_held).
     pub fn retry_for(mut self, duration: Duration) -> Self {
         self.retry_for = Some(duration);
         self

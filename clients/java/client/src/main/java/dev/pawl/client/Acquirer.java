@@ -91,7 +91,9 @@ final class Acquirer {
           delay = INITIAL_RETRY_DELAY;
         }
 
-        if (giveUpAt.hasPassed()) {
+        boolean mayFailEarly =
+            waitUntil.hasPassed() && !request.options().isSet(Option.SKIP_IF_HELD);
+        if (giveUpAt.hasPassed() || (mayFailEarly && pauseOutlasts(error, giveUpAt))) {
           throw error;
         }
         LOG.log(DEBUG, () -> "retrying " + original.describeKeys() + ": " + error.getMessage());
@@ -101,6 +103,11 @@ final class Acquirer {
       delay = Durations.min(delay.multipliedBy(2), MAX_RETRY_DELAY);
       request = original.withRestOfWait(waitUntil.remaining());
     }
+  }
+
+  private static boolean pauseOutlasts(UnavailableException error, Moment giveUpAt) {
+    return error.code().equals("backend_recovering")
+        && error.retryAfter().orElse(Duration.ZERO).compareTo(giveUpAt.remaining()) > 0;
   }
 
   /** Makes one attempt. Unless it returns a lease, it leaves no stream open. */

@@ -554,7 +554,8 @@ public final class PawlClient implements AutoCloseable {
 
     /**
      * Sets how long an acquire is retried while the sidecar or its backend is unavailable, even if
-     * its wait is shorter. It does not apply to {@code tryLock}.
+     * its wait is shorter. It does not apply to {@code tryLock}. After the wait, a recovery pause
+     * that outlasts this time is not retried, except with {@code skipIfHeld}.
      *
      * @param retryFor the time from the first failure; by default 10 s, or zero with a test double
      * @return this builder
