@@ -10,20 +10,23 @@ const (
 	maxRetryDelay     = time.Second
 )
 
-// acquire returns a lease that is held, and retries while the sidecar is unavailable. Whenever it
-// fails, it leaves no stream open.
 func (c *Client) acquire(
 	ctx context.Context, op operation, keys []string, options []Option,
 ) (*Lease, error) {
-	r, err := newRequest(op, c.policy, keys, options)
+	r, err := c.newRequest(op, keys, options)
 	if err != nil {
 		return nil, err
 	}
-	r.sidecar = c.transport.identity()
+	return c.acquireRequest(ctx, r)
+}
+
+// acquireRequest returns a lease that is held, and retries while the sidecar is unavailable.
+// Whenever it fails, it leaves no stream open.
+func (c *Client) acquireRequest(ctx context.Context, r *request) (*Lease, error) {
 	if lease, err := c.acquireNested(ctx, r); lease != nil || err != nil {
 		return lease, err
 	}
-	if op == opTryLock {
+	if r.op == opTryLock {
 		return c.try(ctx, r)
 	}
 
@@ -38,6 +41,7 @@ func (c *Client) acquire(
 		if failure == nil {
 			return lease, err
 		}
+		r.policyWatch.observe(failure)
 
 		// Time in the queue is not part of an outage, so a caller that has waited for hours still
 		// survives a restart of the sidecar.

@@ -16,8 +16,6 @@ const (
 	defaultRetryFor = 10 * time.Second
 	// onlyPolicy stands for the sidecar's only policy.
 	onlyPolicy = "-"
-	// campaignDelay is how long Lead pauses before it campaigns again.
-	campaignDelay = time.Second
 )
 
 // A Client acquires locks through the sidecar. It is safe for concurrent use, and keeps idle
@@ -210,31 +208,6 @@ func (c *Client) Once(
 	})
 }
 
-// Lead campaigns for a key, and runs work in each term as the leader. The work must return when its
-// context is canceled, because only then does the next campaign begin.
-//
-// Losses and outages are logged, and never end the call. If the work returns while it still leads,
-// Lead releases the key and returns the work's result. Otherwise it returns the context's error
-// once that is set, or [ErrInvalid].
-func (c *Client) Lead(ctx context.Context, key string, work Work, options ...Option) error {
-	for {
-		lease, err := c.acquire(ctx, opLead, []string{key}, options)
-		if err == nil {
-			// Ask the lease, because the work's error may be the loss of another lock.
-			if err = lease.run(ctx, work); !lease.wasLost() {
-				return err
-			}
-		} else if !errors.Is(err, ErrLost) && !errors.Is(err, ErrUnavailable) {
-			return err
-		}
-
-		c.log().WarnContext(ctx, "retrying leader election", "key", key, "error", err)
-		if err := sleep(ctx, campaignDelay); err != nil {
-			return err
-		}
-	}
-}
-
 // Holder asks who holds a key, and returns nil if nobody does. The result is only a hint, for
 // example for a follower that looks for its leader, because the key can move at any time.
 //
@@ -243,7 +216,7 @@ func (c *Client) Lead(ctx context.Context, key string, work Work, options ...Opt
 //
 // Of the options, it uses only [Policy]. It sends one request, which times out after 10 s.
 func (c *Client) Holder(ctx context.Context, key string, options ...Option) (*Holder, error) {
-	r, err := newRequest(opHolder, c.policy, []string{key}, options)
+	r, err := c.newRequest(opHolder, []string{key}, options)
 	if err != nil {
 		return nil, err
 	}

@@ -178,13 +178,16 @@ type request struct {
 	permits    *int
 	// sidecar is the identity of the transport.
 	sidecar any
+	// policyWatch spans all campaigns of a Lead, which reuses its request.
+	policyWatch policyWatch
 
 	wait, timeout, ttl, maxHold, minHold, margin, keep optionalDuration
 }
 
 // newRequest validates what the sidecar cannot validate, because it would not reach it intact.
-func newRequest(op operation, policy string, keys []string, options []Option) (*request, error) {
-	r := &request{op: op, policy: policy, wait: optionalDuration{isSet: op == opTryLock}}
+func (c *Client) newRequest(op operation, keys []string, options []Option) (*request, error) {
+	r := &request{op: op, policy: c.policy, sidecar: c.transport.identity()}
+	r.wait.isSet = op == opTryLock
 
 	if len(keys) == 0 {
 		return nil, invalid("invalid_key", "the list of keys is empty; pass at least one key")

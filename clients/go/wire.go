@@ -199,6 +199,8 @@ type problem struct {
 	Holder *Holder `json:"holder"`
 
 	RetryAfterMs int64 `json:"retryAfterMs"`
+	// Policies is nil unless the request's policy was not found.
+	Policies []string `json:"policies"`
 }
 
 // decodeProblem leaves the fields empty that it cannot decode, as in another server's response.
@@ -227,7 +229,7 @@ func (p problem) toError(status int) error {
 	case status == http.StatusRequestTimeout, status == http.StatusTooManyRequests, status >= 500:
 		err.Kind = ErrUnavailable
 	default:
-		err.Kind = ErrInvalid
+		err.Kind, err.hasNoPolicies = ErrInvalid, p.Policies != nil && len(p.Policies) == 0
 	}
 	return err
 }

@@ -12,7 +12,10 @@ use crate::lease::Lease;
 use crate::request::{AcquireRequest, Wait};
 use crate::transport::{Event, EventStream, Grant, Transport};
 
+mod policy_watch;
 mod try_lock;
+
+pub(crate) use policy_watch::PolicyWatch;
 
 const INITIAL_RETRY_DELAY: Duration = Duration::from_millis(50);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
@@ -32,11 +35,16 @@ pub(crate) async fn acquire(client: &Client, request: &AcquireRequest) -> Result
     if request.is_try() {
         try_lock::acquire(&client.transport, request).await
     } else {
-        acquire_with_retries(client, request).await
+        acquire_with_retries(client, request, &mut PolicyWatch::default()).await
     }
 }
 
-async fn acquire_with_retries(client: &Client, request: &AcquireRequest) -> Result<Lease, Error> {
+/// Like [`acquire`], for a validated request that is neither nested nor a try.
+pub(crate) async fn acquire_with_retries(
+    client: &Client,
+    request: &AcquireRequest,
+    policy: &mut PolicyWatch,
+) -> Result<Lease, Error> {
     let clock = client.transport.clock();
     let wait_until = match request.wait {
         Wait::Unlimited => None,
@@ -50,10 +58,14 @@ async fn acquire_with_retries(client: &Client, request: &AcquireRequest) -> Resu
     loop {
         let mut attempt = Attempt::new(&client.transport, &request);
         let started_at = attempt.last_received;
-        let error = match attempt.run().await {
-            Err(error @ Error::Unavailable { .. }) => error,
-            result => return result,
+        let result = attempt.run().await;
+        if attempt.has_seen_policy {
+            policy.see();
+        }
+        let Err(error @ Error::Unavailable { .. }) = result else {
+            return result;
         };
+        policy.observe(&error);
 
         // Time in the queue is not part of an outage, so a caller that has waited for hours still
         // survives a restart of the sidecar.
@@ -91,6 +103,8 @@ struct Attempt<'a> {
     request: &'a AcquireRequest,
     /// When the sidecar last sent anything, or else when the attempt started.
     last_received: Instant,
+    /// Whether an event has shown that the sidecar has the policy.
+    has_seen_policy: bool,
 }
 
 impl<'a> Attempt<'a> {
@@ -99,6 +113,7 @@ impl<'a> Attempt<'a> {
             transport,
             request,
             last_received: transport.clock().now(),
+            has_seen_policy: false,
         }
     }
 
@@ -131,6 +146,10 @@ impl<'a> Attempt<'a> {
         loop {
             let event = self.next_event(stream).await?;
             self.last_received = self.transport.clock().now();
+            self.has_seen_policy |= matches!(
+                event,
+                Event::Queued(_) | Event::Failing(_) | Event::Granted(_)
+            );
 
             match event {
                 Event::Granted(grant) => return Ok(grant),

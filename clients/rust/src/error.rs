@@ -53,6 +53,9 @@ pub enum Error {
         detail: String,
         /// How long the refusal lasts, if it ends by itself, as `too_many_occurrences` does.
         retry_after: Option<Duration>,
+        /// Whether the policy was not found, and the sidecar has no other either.
+        #[doc(hidden)]
+        has_no_policies: bool,
     },
 }
 
@@ -95,6 +98,7 @@ impl Error {
             reason: None,
             detail: detail.into(),
             retry_after: None,
+            has_no_policies: false,
         }
     }
 

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tracing::warn;
 
-use crate::acquire::acquire;
+use crate::acquire::{PolicyWatch, acquire, acquire_with_retries};
 use crate::client::Client;
 use crate::clock::MAX_DURATION;
 use crate::error::{Error, RunError};
@@ -335,7 +335,8 @@ impl Acquire<Lead> {
     ///
     /// # Errors
     /// [`RunError::Work`] if the work fails while it leads, and [`RunError::Lock`] if the key or an
-    /// option is invalid. A loss, an outage, and the work's error after a loss are only logged.
+    /// option is invalid. A loss, an outage, and the work's error after a loss are only logged. So
+    /// is a missing policy, if the call has seen it before or the sidecar has none.
     ///
     /// # Cancel safety
     /// Drop the future to step down. That drops the work. Clones of the lease report a loss with
@@ -345,9 +346,12 @@ impl Acquire<Lead> {
         Fut: Future<Output = Result<T, E>>,
         E: Display,
     {
+        self.request.validate()?;
+        let mut policy = PolicyWatch::default();
+
         loop {
             let term = async {
-                let lease = acquire(&self.client, &self.request).await?;
+                let lease = acquire_with_retries(&self.client, &self.request, &mut policy).await?;
                 let _guard = lease.cancel_on_drop();
                 let result = work(lease.clone()).await;
                 release_after(lease, result).await
@@ -358,6 +362,9 @@ impl Acquire<Lead> {
                     error @ (RunError::Lost { .. } | RunError::Lock(Error::Unavailable { .. })),
                 ) => {
                     warn!(keys = ?self.request.keys, %error, "retrying leader election");
+                }
+                Err(RunError::Lock(refusal)) if policy.is_missing(&refusal) => {
+                    policy.warn(&self.request.keys, &refusal);
                 }
                 result => return result,
             }

@@ -262,6 +262,7 @@ pub(super) fn decode_error(status: StatusCode, body: &[u8], keys: &[String]) -> 
             reason,
             detail,
             retry_after,
+            has_no_policies: problem["policies"].as_array().is_some_and(Vec::is_empty),
         },
     }
 }

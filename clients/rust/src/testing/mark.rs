@@ -78,5 +78,6 @@ fn burst_error(retry_after: Duration) -> Error {
              starts again, set keep"
         ),
         retry_after: Some(retry_after),
+        has_no_policies: false,
     }
 }

@@ -26,6 +26,12 @@ final class Acquirer {
 
   /** Returns a lease that is held, or nothing if the occurrence is already done. */
   Optional<Share> acquire(AcquireRequest request) throws InterruptedException {
+    return acquire(request, () -> {});
+  }
+
+  /** Also calls {@code onPolicySeen} after each attempt which shows that the policy exists. */
+  Optional<Share> acquire(AcquireRequest request, Runnable onPolicySeen)
+      throws InterruptedException {
     if (Thread.interrupted()) {
       throw new InterruptedException();
     }
@@ -33,7 +39,9 @@ final class Acquirer {
     Object sidecar = transport.identity();
     Optional<Share> share = OwnLeases.nest(sidecar, request);
     if (share.isEmpty()) {
-      share = acquireWithPreferredTtl(request).map(lease -> new Share(sidecar, request, lease));
+      share =
+          acquireWithPreferredTtl(request, onPolicySeen)
+              .map(lease -> new Share(sidecar, request, lease));
     } else {
       share.get().awaitTurn();
     }
@@ -42,33 +50,35 @@ final class Acquirer {
     return share;
   }
 
-  private Optional<LeaseState> acquireWithPreferredTtl(AcquireRequest request)
-      throws InterruptedException {
+  private Optional<LeaseState> acquireWithPreferredTtl(
+      AcquireRequest request, Runnable onPolicySeen) throws InterruptedException {
     LockOptions options = request.options();
     Duration ttl = options.get(Option.PREFERRED_TTL).orElse(Duration.ZERO);
     if (ttl.isZero() || options.get(Option.TTL).isPresent()) {
-      return acquireLease(request);
+      return acquireLease(request, onPolicySeen);
     }
 
     try {
-      return acquireLease(request.withOptions(options.withTtl(ttl)));
+      return acquireLease(request.withOptions(options.withTtl(ttl)), onPolicySeen);
     } catch (InvalidException error) {
       if (!error.field().equals(Optional.of("ttl")) || error.max().isEmpty()) {
         throw error;
       }
-      return acquireLease(request.withOptions(options.withTtl(error.max().orElseThrow())));
+      LockOptions limited = options.withTtl(error.max().orElseThrow());
+      return acquireLease(request.withOptions(limited), onPolicySeen);
     }
   }
 
-  private Optional<LeaseState> acquireLease(AcquireRequest request) throws InterruptedException {
+  private Optional<LeaseState> acquireLease(AcquireRequest request, Runnable onPolicySeen)
+      throws InterruptedException {
     if (request.isTry()) {
       var call = new Try(transport, request.options().get(Option.TIMEOUT));
       return Optional.of(call.acquire(request));
     }
-    return acquireWithRetries(request);
+    return acquireWithRetries(request, onPolicySeen);
   }
 
-  private Optional<LeaseState> acquireWithRetries(AcquireRequest original)
+  private Optional<LeaseState> acquireWithRetries(AcquireRequest original, Runnable onPolicySeen)
       throws InterruptedException {
     Moment waitUntil = Moment.after(original.waitLimit().orElse(Duration.ZERO));
     Moment never = Moment.after(Durations.MAX);
@@ -83,6 +93,10 @@ final class Acquirer {
         transport.checkEnclosingRuns(request, never);
         return attempt(request, stream, never);
       } catch (UnavailableException error) {
+        if (provesPolicy(error)) {
+          onPolicySeen.run();
+        }
+
         // Time in the queue is not part of an outage, so a caller that has waited for hours still
         // survives a restart of the sidecar.
         Moment failedAt = waitUntil.hasPassed() ? startedAt : stream.lastReceived();
@@ -97,12 +111,24 @@ final class Acquirer {
           throw error;
         }
         LOG.log(DEBUG, () -> "retrying " + original.describeKeys() + ": " + error.getMessage());
+      } finally {
+        if (stream.hasSeenPolicy()) {
+          onPolicySeen.run();
+        }
       }
 
       Threads.sleep(Durations.min(delay, giveUpAt.remaining()));
       delay = Durations.min(delay.multipliedBy(2), MAX_RETRY_DELAY);
       request = original.withRestOfWait(waitUntil.remaining());
     }
+  }
+
+  /** Returns whether only an existing policy can cause this failure. */
+  private static boolean provesPolicy(UnavailableException error) {
+    boolean isMoving =
+        error.code().equals("policy_not_ready")
+            && (error.reason().equals("HeldBack") || error.reason().equals("Draining"));
+    return isMoving || error.code().startsWith("backend_");
   }
 
   private static boolean pauseOutlasts(UnavailableException error, Moment giveUpAt) {

@@ -23,6 +23,7 @@ final class HttpStream implements LeaseStream, Exchange.StreamReader {
   private volatile String leasePath;
   private volatile boolean isEnding;
   private volatile boolean isFailing;
+  private volatile boolean hasSeenPolicy;
 
   // The event that is being read. The connection delivers one line at a time.
   private final StringBuilder eventData = new StringBuilder();
@@ -48,6 +49,11 @@ final class HttpStream implements LeaseStream, Exchange.StreamReader {
   @Override
   public Moment lastReceived() {
     return lastReceived;
+  }
+
+  @Override
+  public boolean hasSeenPolicy() {
+    return hasSeenPolicy;
   }
 
   @Override
@@ -132,6 +138,10 @@ final class HttpStream implements LeaseStream, Exchange.StreamReader {
   }
 
   private void onEvent(String name, JsonObject data) {
+    if (name.equals("queued") || name.equals("failing") || name.equals("granted")) {
+      hasSeenPolicy = true;
+    }
+
     if (name.equals("granted")) {
       leasePath = "/v1/leases/" + Wire.encode(Wire.text(data, "leaseId").orElse(""));
     } else if (name.equals("failed") || name.equals("lost")) {

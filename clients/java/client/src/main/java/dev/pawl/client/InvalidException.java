@@ -13,15 +13,25 @@ public final class InvalidException extends PawlException {
   /** The policy's limit of that field, or null. */
   private final Duration max;
 
+  /** Whether the policy was not found, and the sidecar has no other either. */
+  private final boolean hasNoPolicies;
+
   InvalidException(String code, String message) {
-    this(code, message, "", null, null, null);
+    this(code, message, "", null, null, null, false);
   }
 
   InvalidException(
-      String code, String message, String reason, Duration retryAfter, String field, Duration max) {
+      String code,
+      String message,
+      String reason,
+      Duration retryAfter,
+      String field,
+      Duration max,
+      boolean hasNoPolicies) {
     super(code, message, reason, retryAfter);
     this.field = field;
     this.max = max;
+    this.hasNoPolicies = hasNoPolicies;
   }
 
   /** {@return the field that the sidecar has refused, with its name in the HTTP API} */
@@ -32,6 +42,10 @@ public final class InvalidException extends PawlException {
   /** {@return the policy's limit, if {@link #field()} is a duration that exceeds it} */
   public Optional<Duration> max() {
     return Optional.ofNullable(max);
+  }
+
+  boolean hasNoPolicies() {
+    return hasNoPolicies;
   }
 
   static InvalidException field(String message) {

@@ -18,6 +18,11 @@ interface LeaseStream {
   /** Returns when the sidecar last sent anything, or else when the stream was created. */
   Moment lastReceived();
 
+  /** Returns whether an event has shown that the policy exists. The test double has them all. */
+  default boolean hasSeenPolicy() {
+    return true;
+  }
+
   /** Delivers the events that have arrived, before it returns. It does not wait for more. */
   void poll();
 

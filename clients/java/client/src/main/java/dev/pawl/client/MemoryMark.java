@@ -62,6 +62,6 @@ final class MemoryMark {
             + " more than "
             + MAX_OCCURRENCES
             + " items starts again, set keep";
-    return new InvalidException("too_many_occurrences", message, "", delay, null, null);
+    return new InvalidException("too_many_occurrences", message, "", delay, null, null, false);
   }
 }

@@ -1,6 +1,5 @@
 package dev.pawl.client;
 
-import static java.lang.System.Logger.Level.WARNING;
 import static java.util.Objects.requireNonNull;
 import static java.util.Objects.requireNonNullElse;
 
@@ -34,9 +33,6 @@ import java.util.Optional;
  */
 @SuppressWarnings({"overloads", "FunctionalInterfaceClash"}) // See ValueWork.
 public final class PawlClient implements AutoCloseable {
-  private static final System.Logger LOG = System.getLogger(PawlClient.class.getName());
-  private static final Duration CAMPAIGN_DELAY = Duration.ofSeconds(1);
-
   private final Transport transport;
   private final Acquirer acquirer;
   private final String policy;
@@ -346,9 +342,10 @@ public final class PawlClient implements AutoCloseable {
   /**
    * Campaigns for a key, and runs the work in each term, on a new thread that a loss interrupts.
    *
-   * <p>A loss or an outage only leads to the next campaign, a second after the work has ended. If
-   * the work ends while it still leads, the key is released and this method ends. To step down,
-   * interrupt the calling thread: that interrupts the work, waits for it, and releases the key.
+   * <p>A loss or an outage only leads to the next campaign, a second after the work has ended. So
+   * does a missing policy, if this call has seen it before or the sidecar has none. If the work
+   * ends while it still leads, the key is released and this method ends. To step down, interrupt
+   * the calling thread: that interrupts the work, waits for it, and releases the key.
    *
    * @param <E> the checked exception of the work
    * @param key the name of the role
@@ -362,13 +359,8 @@ public final class PawlClient implements AutoCloseable {
     requireNonNull(work, "work");
     options.requireOnly("lead", Option.PERMITS);
 
-    while (true) {
-      Optional<LostException> loss = Term.run(campaign(key, options), work);
-      if (loss.isEmpty()) {
-        return;
-      }
-      pauseCampaign(key, loss.get());
-    }
+    var request = new AcquireRequest(policyOf(options), List.of(key), options, Kind.LOCK);
+    new Campaign(acquirer, request).run(work);
   }
 
   /**
@@ -469,24 +461,6 @@ public final class PawlClient implements AutoCloseable {
       }
       throw failure;
     }
-  }
-
-  private Lease campaign(String key, LockOptions options) throws InterruptedException {
-    while (true) {
-      try {
-        return acquire(List.of(key), options, Kind.LOCK);
-      } catch (LostException | UnavailableException error) {
-        pauseCampaign(key, error);
-      }
-    }
-  }
-
-  private static void pauseCampaign(String key, PawlException error) throws InterruptedException {
-    LOG.log(
-        WARNING,
-        "retrying leader election for " + key + ": " + error.getMessage(),
-        error.getCause());
-    Threads.sleep(CAMPAIGN_DELAY);
   }
 
   private String policyOf(LockOptions options) {
