@@ -199,6 +199,7 @@ func TestInvalidArguments(t *testing.T) {
 	wantError(t, err, pawl.ErrInvalid)
 	wantError(t, locks.Lead(ctx, "k", succeed, pawl.Shared()), pawl.ErrInvalid)
 	wantError(t, locks.WithLock(ctx, "k", succeed, pawl.Occurrence("today")), pawl.ErrInvalid)
+	wantError(t, locks.WithLock(ctx, "k", succeed, pawl.RenewByClient()), pawl.ErrInvalid)
 
 	// Package json would replace the invalid bytes, so that different names became the same.
 	_, err = locks.LockAll(ctx, []string{"a", "\xff"})

@@ -113,6 +113,19 @@ func Permits(n int) Option {
 	})
 }
 
+// RenewByClient lets a goroutine of this process renew the leases of Lead, instead of the sidecar.
+// A leader whose process is stopped then loses its key after one ttl, but one whose work merely
+// hangs does not. A late or failed renewal is no loss before the deadline.
+//
+// A leader that wakes up may work beside its successor until its next [Lease.Check], so the work
+// needs [Lease.Token].
+func RenewByClient() Option {
+	return onlyFor("RenewByClient", []operation{opLead}, func(r *request) error {
+		r.renewByClient = true
+		return nil
+	})
+}
+
 // Occurrence names the run of Once, for example with a date. All replicas must use the same name
 // for the same run, so they need the same time zone. Leave it out if the key itself names a single
 // run, as the id of a message does.
@@ -176,6 +189,8 @@ type request struct {
 	reentrant  bool
 	skipIfHeld bool
 	permits    *int
+	// renewByClient has no effect in the test double.
+	renewByClient bool
 	// sidecar is the identity of the transport.
 	sidecar any
 	// policyWatch spans all campaigns of a Lead, which reuses its request.

@@ -44,12 +44,15 @@ func encodeAcquire(r *request) (path string, body []byte) {
 		MinHold:    formatDuration(r.minHold),
 		Occurrence: r.occurrence,
 		Keep:       formatDuration(r.keep),
-		// The policy's default may be manual renewal, which this client does not do.
+		// The policy's default may be manual renewal, which the caller has not asked for.
 		Renew:  "auto",
 		Notice: longestNotice,
 	}
 	if r.shared {
 		fields.Mode = "shared"
+	}
+	if r.renewByClient {
+		fields.Renew = "manual"
 	}
 
 	path = "/v1/locks/"

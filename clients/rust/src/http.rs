@@ -26,6 +26,7 @@ mod address;
 mod enclosing_run;
 mod exchange;
 mod pool;
+mod renewal;
 mod socket;
 mod sse;
 mod wire;

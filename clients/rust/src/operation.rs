@@ -313,6 +313,17 @@ impl Acquire<Lead> {
         self
     }
 
+    /// Lets a task of the current runtime renew each term's lease, instead of the sidecar. A leader
+    /// whose process is stopped, or whose runtime is blocked, then loses its key after one ttl. One
+    /// whose work merely hangs does not. A late or failed renewal is no loss before the deadline.
+    ///
+    /// A leader that wakes up may work beside its successor until its next [`Lease::check`], so the
+    /// work needs [`Lease::token`].
+    pub fn renew_by_client(mut self) -> Self {
+        self.request.renew_by_client = true;
+        self
+    }
+
     /// Campaigns for the key, and runs `work` in each term.
     ///
     /// A loss does not cancel the work, which has to watch [`Lease::lost`]. The next campaign

@@ -25,6 +25,8 @@ pub(crate) struct AcquireRequest {
     /// The lease that a re-entrant acquire may share.
     pub(crate) outer: Option<OuterLease>,
     pub(crate) permits: Option<u32>,
+    /// Has no effect in the test double.
+    pub(crate) renew_by_client: bool,
     pub(crate) owner: Option<String>,
     pub(crate) ttl: Option<Duration>,
     pub(crate) max_hold: Option<Duration>,

@@ -95,6 +95,35 @@ fn a_blocked_runtime_hides_neither_a_renewal_nor_a_loss() {
 }
 
 #[test]
+fn a_leader_renews_only_while_its_runtime_runs() {
+    let (listener, client) = start_sidecar();
+    let sidecar = std::thread::spawn(move || {
+        // With so little of the ttl left, the first renewal is due at once.
+        let mut stream = accept(&listener);
+        let head = "HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n";
+        respond(&mut stream, &format!("{head}{}", event("granted", 47_000)));
+
+        let mut request = [0; 24];
+        accept(&listener).read_exact(&mut request).unwrap();
+        (request, stream)
+    });
+
+    let campaign = client.lead("k").renew_by_client().run(async |lease| {
+        std::thread::sleep(Duration::from_millis(300));
+        assert!(!sidecar.is_finished(), "a blocked runtime has renewed");
+
+        while !sidecar.is_finished() {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+        lease.check()
+    });
+    let result = runtime().block_on(async { tokio::time::timeout(TIMEOUT, campaign).await });
+
+    assert_eq!(result, Ok(Ok(())));
+    assert_eq!(&sidecar.join().unwrap().0, b"POST /v1/leases/id/renew");
+}
+
+#[test]
 fn a_drop_closes_the_stream_without_the_runtime() {
     let runtime = runtime();
     let (lease, mut stream) = acquire(&runtime);

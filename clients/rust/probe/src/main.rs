@@ -191,6 +191,8 @@ impl Call {
             _ => {
                 let campaign = configure(client.lead(self.key()), options)?;
                 let campaign = set(campaign, permits, Acquire::<Lead>::permits);
+                let renews = flag("renewByClient");
+                let campaign = set(campaign, renews, |lead, ()| lead.renew_by_client());
                 campaign.run(|lease| self.work(lease)).await?;
                 Ok(json!({}))
             }

@@ -57,6 +57,10 @@ pub(super) fn release_path(grant: &Grant, kind: ReleaseKind) -> String {
     format!("/v1/leases/{}{query}", segment(&grant.lease_id))
 }
 
+pub(super) fn renew_path(grant: &Grant) -> String {
+    format!("/v1/leases/{}/renew", segment(&grant.lease_id))
+}
+
 pub(super) fn inspect_path(policy: &str, key: &str) -> String {
     format!("/v1/locks/{}/{}", segment(policy), segment(key))
 }
@@ -72,6 +76,12 @@ pub(super) fn acquire_body(request: &AcquireRequest) -> String {
         Wait::For(limit) => Some(encode_duration(limit)),
         Wait::ForDeadHolder => None,
     };
+    // The policy's default may be manual renewal, which the caller has not asked for.
+    let renew = if request.renew_by_client {
+        "manual"
+    } else {
+        "auto"
+    };
 
     let fields = [
         ("keys", keys),
@@ -85,8 +95,7 @@ pub(super) fn acquire_body(request: &AcquireRequest) -> String {
         ("minHold", request.min_hold.map(encode_duration)),
         ("occurrence", request.occurrence.as_deref().map(Value::from)),
         ("keep", request.keep.map(encode_duration)),
-        // The policy's default may be manual renewal, which this client does not do.
-        ("renew", Some("auto".into())),
+        ("renew", Some(renew.into())),
         ("notice", Some(NOTICE.into())),
     ];
     let body: Map<String, Value> = fields

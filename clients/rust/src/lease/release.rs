@@ -91,6 +91,7 @@ impl Shared {
             None => requested,
         };
         let kind = *state.release.get_or_insert(kind);
+        state.renewer.abort_all();
 
         self.changed.notify_waiters();
         Ok(kind)

@@ -156,6 +156,10 @@ final class Acquirer {
         throw refusal(outcome);
       }
 
+      if (request.options().isSet(Option.RENEW_BY_CLIENT)) {
+        stream.startRenewals(grant);
+      }
+
       Duration margin = chooseMargin(request, grant);
       marginError = checkMargin(margin, grant);
       lease.start(marginError.isEmpty() ? margin : Duration.ZERO);

@@ -25,6 +25,9 @@ final class HttpStream implements LeaseStream, Exchange.StreamReader {
   private volatile boolean isFailing;
   private volatile boolean hasSeenPolicy;
 
+  /** Null unless the client renews the lease. */
+  private volatile Renewer renewer;
+
   // The event that is being read. The connection delivers one line at a time.
   private final StringBuilder eventData = new StringBuilder();
   private String eventName = "";
@@ -57,13 +60,18 @@ final class HttpStream implements LeaseStream, Exchange.StreamReader {
   }
 
   @Override
+  public void startRenewals(Event.Granted grant) {
+    renewer = new Renewer(grant, timeout -> renew(new JsonObject(), timeout));
+    renewer.start();
+    var _ = exchange.response().whenComplete((_, _) -> stopRenewals());
+  }
+
+  @Override
   public void setMaxHold(Duration maxHold, Duration timeout) {
     var body = new JsonObject();
     body.addProperty("maxHold", Durations.format(maxHold));
 
-    JsonObject lease =
-        transport.call("POST " + leasePath + "/renew", body.toString(), 200, timeout);
-    Wire.decodeEvent("renewed", lease).ifPresent(listener);
+    Wire.decodeEvent("renewed", renew(body, timeout)).ifPresent(listener);
   }
 
   @Override
@@ -83,11 +91,22 @@ final class HttpStream implements LeaseStream, Exchange.StreamReader {
 
   @Override
   public void close(Duration timeout) {
+    stopRenewals();
     if (isEnding && !exchange.response().isDone()) {
       exchange.poll();
       Threads.awaitUninterruptibly(exchange.response(), Durations.min(timeout, END_TIMEOUT));
     }
     exchange.abort();
+  }
+
+  private JsonObject renew(JsonObject body, Duration timeout) {
+    return transport.call("POST " + leasePath + "/renew", body.toString(), 200, timeout);
+  }
+
+  private void stopRenewals() {
+    if (renewer != null) {
+      renewer.stop();
+    }
   }
 
   /** Repeats a release whose connection has ended. A mark has its own retries. */
@@ -115,6 +134,7 @@ final class HttpStream implements LeaseStream, Exchange.StreamReader {
   }
 
   private void delete(String query, Duration timeout) {
+    stopRenewals();
     transport.call("DELETE " + leasePath + query, "", 204, timeout);
     isEnding = true;
   }

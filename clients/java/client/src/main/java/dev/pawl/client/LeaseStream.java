@@ -26,6 +26,12 @@ interface LeaseStream {
   /** Delivers the events that have arrived, before it returns. It does not wait for more. */
   void poll();
 
+  /**
+   * Renews the lease until the release begins or the stream ends. A loss by the deadline does not
+   * stop that, so the key stays locked while the work stops. The test double needs no renewals.
+   */
+  default void startRenewals(Event.Granted grant) {}
+
   void setMaxHold(Duration maxHold, Duration timeout);
 
   void release(Duration timeout);

@@ -182,6 +182,21 @@ public final class LockOptions {
   }
 
   /**
+   * Lets a thread of this JVM renew the leases of {@code lead}, instead of the sidecar. A leader
+   * whose JVM is stopped, also by a long garbage collection, then loses its key after one ttl. One
+   * whose work merely hangs does not. A late or failed renewal is no loss before the deadline.
+   *
+   * <p>A leader that wakes up may work beside its successor until its next {@link Lease#check}, so
+   * the work needs {@link Lease#token}.
+   *
+   * @param renewByClient whether the client renews; by default, the sidecar does
+   * @return the new options
+   */
+  public LockOptions withRenewByClient(boolean renewByClient) {
+    return with(Option.RENEW_BY_CLIENT, renewByClient);
+  }
+
+  /**
    * Names the run of {@code once}. A key remembers only its last 256 occurrences, so a tenant or a
    * message belongs in the key.
    *

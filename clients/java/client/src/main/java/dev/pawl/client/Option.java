@@ -20,6 +20,7 @@ final class Option<T> {
   static final Option<Object> REENTRANT = new Option<>("reentrant", Object.class);
 
   static final Option<Integer> PERMITS = new Option<>("permits", Integer.class);
+  static final Option<Boolean> RENEW_BY_CLIENT = new Option<>("renewByClient", Boolean.class);
   static final Option<String> OCCURRENCE = new Option<>("occurrence", String.class);
   static final Option<Duration> KEEP = new Option<>("keep", Duration.class);
   static final Option<Boolean> SKIP_IF_HELD = new Option<>("skipIfHeld", Boolean.class);

@@ -349,7 +349,7 @@ public final class PawlClient implements AutoCloseable {
    *
    * @param <E> the checked exception of the work
    * @param key the name of the role
-   * @param options the options of each term's lease, and {@code permits}
+   * @param options the options of each term's lease, and {@code permits} and {@code renewByClient}
    * @param work the work of each term
    * @throws E if the work fails while it leads
    * @throws InterruptedException if the thread is interrupted
@@ -357,7 +357,7 @@ public final class PawlClient implements AutoCloseable {
   public <E extends Exception> void lead(String key, LockOptions options, Work<E> work)
       throws E, InterruptedException {
     requireNonNull(work, "work");
-    options.requireOnly("lead", Option.PERMITS);
+    options.requireOnly("lead", Option.PERMITS, Option.RENEW_BY_CLIENT);
 
     var request = new AcquireRequest(policyOf(options), List.of(key), options, Kind.LOCK);
     new Campaign(acquirer, request).run(work);
@@ -385,7 +385,7 @@ public final class PawlClient implements AutoCloseable {
    * @param <T> the result of the work
    * @param <E> the checked exception of the work
    * @param key the name of the role
-   * @param options the options of each term's lease, and {@code permits}
+   * @param options the options of each term's lease, and {@code permits} and {@code renewByClient}
    * @param work the work of each term
    * @throws E if the work fails while it leads
    * @throws InvalidException if the result shows that the work is {@linkplain ValueWork incomplete}

@@ -32,6 +32,8 @@ class PawlClientTest {
         .hasMessageContaining("tryLock does not support the option wait");
     assertThatThrownBy(() -> pawl.lock("k", DEFAULTS.withOccurrence("today")))
         .isInstanceOf(InvalidException.class);
+    assertThatThrownBy(() -> pawl.lock("k", DEFAULTS.withRenewByClient(true)))
+        .isInstanceOf(InvalidException.class);
     assertThatThrownBy(() -> pawl.lead("k", DEFAULTS.withShared(true), lease -> {}))
         .isInstanceOf(InvalidException.class);
   }

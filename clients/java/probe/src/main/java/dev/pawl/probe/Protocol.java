@@ -70,6 +70,7 @@ final class Protocol {
             case "shared" -> options.withShared(value.getAsBoolean());
             case "reentrant" -> options.withReentrant(value.getAsBoolean());
             case "permits" -> options.withPermits(value.getAsInt());
+            case "renewByClient" -> options.withRenewByClient(value.getAsBoolean());
             case "occurrence" -> options.withOccurrence(value.getAsString());
             case "timeoutMs" -> options.withTimeout(duration(value));
             case "keepMs" -> options.withKeep(duration(value));
