@@ -62,7 +62,7 @@ def a_burst_without_keep_is_refused_instead_of_forgotten(scene: Scene) -> None:
     error = run.error("Invalid")
     require(not run.has("started"), "the work has started")
     require_equal(error["code"], "too_many_occurrences", "the code")
-    require_between(error.get("retryAfterMs") or 0, 600_000, 901_000, "the delay in ms")
+    require_between(error.get("retryAfterMs") or 0, 86_000_000, 86_401_000, "the delay in ms")
     require("keep" in error["message"], f"the message lacks a remedy: {error}")
 
     require_done(probe, occurrence="0")
