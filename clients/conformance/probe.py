@@ -6,6 +6,7 @@ import itertools
 import json
 import os
 import re
+import resource
 import signal
 import subprocess
 import tempfile
@@ -187,6 +188,11 @@ class Probe:
             with contextlib.suppress(FileNotFoundError):
                 count += os.readlink(path).startswith(kind)
         return count
+
+    def exhaust_descriptors(self) -> None:
+        """Lowers the probe's limit, so that it cannot open another descriptor."""
+        _, hard = resource.prlimit(self.process.pid, resource.RLIMIT_NOFILE)
+        resource.prlimit(self.process.pid, resource.RLIMIT_NOFILE, (3, hard))
 
     def count_threads(self):
         return len(os.listdir(f"/proc/{self.process.pid}/task"))

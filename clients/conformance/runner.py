@@ -27,6 +27,7 @@ SHORT_PASS = {
     "once.each_occurrence_runs_once",
     "once.a_lost_run_is_not_done_and_keeps_the_error_of_its_work[returns]",
     "permits.eight_callers_share_three_permits",
+    "renewal.a_frozen_leader_is_replaced",
 }
 
 

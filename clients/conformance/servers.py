@@ -73,6 +73,9 @@ class Server:
     def freeze(self):
         self.process.send_signal(signal.SIGSTOP)
 
+    def resume(self) -> None:
+        self.process.send_signal(signal.SIGCONT)
+
     def _spawn(self, command, is_ready, variables=None):
         with self._log.open("ab") as log:
             self.process = subprocess.Popen(
@@ -139,15 +142,10 @@ class Sidecar(Server):
         self.socket = self.directory / "pawl.sock"
         self.token_file = self.directory / "token"
 
+        self._spec = {"backend": {"memory": {}}, **spec}
         (self.directory / "policies").mkdir()
         for name in policies:
-            policy = {
-                "apiVersion": "pawl.dev/v1alpha1",
-                "kind": "LockPolicy",
-                "metadata": {"name": name},
-                "spec": {"backend": {"memory": {}}, **spec},
-            }
-            (self.directory / f"policies/{name}.json").write_text(json.dumps(policy))
+            self.create_policy(name)
 
     def __exit__(self, *exception):
         super().__exit__(*exception)
@@ -163,6 +161,18 @@ class Sidecar(Server):
         ]
         self._spawn(command, lambda: _request(self._admin_port, "GET", "/readyz")[0] == 200)
         return self
+
+    def create_policy(self, name: str = POLICY) -> None:
+        policy = {
+            "apiVersion": "pawl.dev/v1alpha1",
+            "kind": "LockPolicy",
+            "metadata": {"name": name},
+            "spec": self._spec,
+        }
+        (self.directory / f"policies/{name}.json").write_text(json.dumps(policy))
+
+    def delete_policy(self) -> None:
+        (self.directory / f"policies/{POLICY}.json").unlink()
 
     def request(self, method, path, body=None, timeout=TIMEOUT):
         """Calls the API, and returns the status and the parsed body."""

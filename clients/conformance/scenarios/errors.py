@@ -172,6 +172,55 @@ def a_failure_right_after_queued_is_not_retried_forever(scene):
     require_between(len(sidecar.exchanges), 2, 12, "the number of attempts in a second")
 
 
+@scenario(cases=["lock", "once"])
+def a_pause_that_outlasts_the_retries_ends_them(scene: Scene, case: str) -> None:
+    sidecar = scene.scripted()
+    call = scene.probe(sidecar, retryForMs=60_000).start(case, "k", waitMs=300)
+
+    stream = sidecar.expect("POST")
+    stream.send("queued", {"position": 1})
+    time.sleep(QUIET)
+    stream.send("failed", problem(503, "backend_recovering", retryAfterMs=105_000))
+    stream.end()
+
+    require_equal(call.error("Unavailable").get("retryAfterMs"), 105_000, "the time left")
+    require_equal(len(sidecar.exchanges), 1, "the number of attempts")
+
+
+@scenario(cases=["short", "unknown", "waiting", "skipIfHeld"])
+def a_pause_is_retried(scene: Scene, case: str) -> None:
+    options, fields = {
+        "short": ({"waitMs": 0}, {"retryAfterMs": 2000}),
+        "unknown": ({"waitMs": 0}, {}),
+        "waiting": ({"waitMs": 60_000}, {"retryAfterMs": 105_000}),
+        "skipIfHeld": ({"skipIfHeld": True}, {"retryAfterMs": 105_000}),
+    }[case]
+    sidecar = scene.scripted()
+    call = scene.probe(sidecar, retryForMs=60_000).start("once", "k", **options)
+
+    sidecar.expect("POST").refuse(503, "backend_recovering", **fields)
+    sidecar.grant()
+    call.event("started")
+
+
+@scenario(seconds=3, cases=["lock", "token", "mark"])
+def a_lack_of_descriptors_names_the_limit(scene: Scene, case: str) -> None:
+    sidecar = scene.sidecar()
+    options = {"tokenFile": str(sidecar.token_file)} if case == "token" else {}
+    probe = scene.probe(sidecar, retryForMs=0, **options)
+    # The stream of this run takes the only connection.
+    run = probe.work("once", "job", ttlMs=3000)
+
+    probe.exhaust_descriptors()
+    if case == "mark":
+        run.then("finish")
+    error = (run if case == "mark" else probe.start("lock", "k")).error("Unavailable")
+
+    require_equal(error["code"], "not_marked" if case == "mark" else "no_sidecar", "the code")
+    require("ulimit -n" in error["message"], f"the message lacks the remedy: {error}")
+    require("not responding" not in error["message"], f"the message blames the sidecar: {error}")
+
+
 @scenario()
 def a_waiter_warns_once_of_each_outage_and_keeps_its_place(scene):
     sidecar = scene.scripted()
