@@ -10,7 +10,9 @@ use serde_json::{Value, json};
 
 use super::spawn_backend;
 use crate::scenarios::{
-    full_records::assert_full_mark_fits_beside_full_queue,
+    full_records::{
+        assert_full_mark_fits_beside_full_queue, assert_largest_records_are_listed_and_swept,
+    },
     recordings::{RawValues, RecordedServer},
 };
 
@@ -57,6 +59,11 @@ fn object_path(name: &str) -> String {
 #[tokio::test]
 async fn a_full_mark_fits_beside_a_full_queue() {
     assert_full_mark_fits_beside_full_queue(&BucketServer::minio(None)).await;
+}
+
+#[tokio::test]
+async fn the_largest_records_are_listed_and_swept() {
+    assert_largest_records_are_listed_and_swept(&BucketServer::minio(None), 100).await;
 }
 
 mod essential {

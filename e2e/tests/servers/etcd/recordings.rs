@@ -7,7 +7,9 @@ use serde_json::{Value, json};
 
 use super::fixture::{config, spawn_backend};
 use crate::scenarios::{
-    full_records::assert_full_mark_fits_beside_full_queue,
+    full_records::{
+        assert_full_mark_fits_beside_full_queue, assert_largest_records_are_listed_and_swept,
+    },
     recordings::{RawValues, RecordedServer},
 };
 
@@ -60,6 +62,11 @@ impl RecordedServer for EtcdServer {
 #[tokio::test]
 async fn a_full_mark_fits_beside_a_full_queue() {
     assert_full_mark_fits_beside_full_queue(&EtcdServer::start()).await;
+}
+
+#[tokio::test]
+async fn the_largest_records_are_listed_and_swept() {
+    assert_largest_records_are_listed_and_swept(&EtcdServer::start(), 130).await;
 }
 
 mod essential {

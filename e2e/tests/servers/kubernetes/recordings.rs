@@ -15,7 +15,9 @@ use tokio::sync::{Mutex, MutexGuard};
 
 use super::fixture::{config, shared_server, sidecar_permissions, spawn_backend};
 use crate::scenarios::{
-    full_records::assert_full_mark_fits_beside_full_queue,
+    full_records::{
+        assert_full_mark_fits_beside_full_queue, assert_largest_records_are_listed_and_swept,
+    },
     recordings::{RawValues, RecordedServer},
 };
 
@@ -94,6 +96,11 @@ impl RecordedServer for LeaseNamespace {
 #[tokio::test]
 async fn a_full_mark_fits_beside_a_full_queue() {
     assert_full_mark_fits_beside_full_queue(&LeaseNamespace::empty().await).await;
+}
+
+#[tokio::test]
+async fn the_largest_records_are_listed_and_swept() {
+    assert_largest_records_are_listed_and_swept(&LeaseNamespace::empty().await, 200).await;
 }
 
 mod essential {

@@ -1,11 +1,16 @@
 //! The largest lock records, on the servers that keep a key's mark and its queue in one value.
 
+use std::time::Duration;
+
+use futures::{StreamExt as _, stream};
 use pawl_backends::RECORD_FULL;
-use pawl_e2e::harness::{AcquireRequestExt as _, acquire_request, assert_extended, done_request};
+use pawl_e2e::harness::{
+    AcquireRequestExt as _, acquire_request, assert_extended, done_request, wait_for,
+};
 use pawl_lock::{
     Owner,
     mark::{DEFAULT_KEEP, MAX_OCCURRENCES},
-    record::MAX_CLAIMS,
+    record::{MAX_CLAIMS, MAX_RECORD_BYTES},
 };
 use serde_json::{Value, json};
 
@@ -26,14 +31,7 @@ pub(crate) async fn assert_full_mark_fits_beside_full_queue(server: &impl Record
     first.expect_busy(&attempt().queued()).await;
     drop(first);
 
-    let mut values = server.dump().await;
-    values.retain(|_, value| value.to_string().contains("claims"));
-    for value in values.values_mut() {
-        let path = if value.is_string() { "" } else { LEASE_RECORD };
-        let text = value.pointer_mut(path).unwrap();
-        *text = almost_fill(text.as_str().unwrap()).into();
-    }
-    server.load(&values).await;
+    edit_records(server, "claims", almost_fill).await;
 
     let sidecar = server.open_backend();
     sidecar.expect_busy(&attempt().queued()).await;
@@ -48,10 +46,69 @@ pub(crate) async fn assert_full_mark_fits_beside_full_queue(server: &impl Record
     sidecar.expect_released(&hold, token).await;
 }
 
-/// Copies the waiter and the occurrence of a record, until there is room for one more of each.
-fn almost_fill(text: &str) -> String {
-    let mut record: Value = text.parse().unwrap();
+/// Asserts that a list and a sweep get past `count` records of the largest size.
+pub(crate) async fn assert_largest_records_are_listed_and_swept(
+    server: &impl RecordedServer,
+    count: usize,
+) {
+    const UNUSED_KEY: &str = "unused-key";
+    let first = server.open_backend();
+    stream::iter(0..count)
+        .for_each_concurrent(8, async |number| {
+            let hold = acquire_request(&format!("job/{number}"));
+            let token = first.acquire_until_granted(&hold).await.token;
+            let done = done_request(&hold, token, "monday", DEFAULT_KEEP);
+            first.expect_applied(&done).await;
+            first.expect_released(&hold, token).await;
+        })
+        .await;
+    let unused = acquire_request(UNUSED_KEY);
+    let token = first.acquire_until_granted(&unused).await.token;
+    first.expect_released(&unused, token).await;
+    drop(first);
 
+    // That also makes a sweep due.
+    edit_records(server, "writtenMs", |record| {
+        record["writtenMs"] = (record["writtenMs"].as_i64().unwrap() - 3_600_000).into();
+        if record.get("mark").is_some() {
+            record["padding"] = "".into();
+            let room = MAX_RECORD_BYTES - record.to_string().len();
+            record["padding"] = "x".repeat(room).into();
+        }
+    })
+    .await;
+
+    let sidecar = server.open_backend();
+    sidecar.acquire_until_granted(&acquire_request("top")).await;
+    assert_eq!(Vec::from_iter(sidecar.list_held("").await.keys()), ["top"]);
+
+    wait_for("the unused record to be deleted")
+        .within(Duration::from_mins(2))
+        .every(Duration::from_secs(2))
+        .until(async || {
+            let values = server.dump().await;
+            !values.keys().any(|name| name.contains(UNUSED_KEY))
+        })
+        .await;
+}
+
+/// Changes the stored records that have this field.
+async fn edit_records(server: &impl RecordedServer, field: &str, edit: impl Fn(&mut Value)) {
+    let mut values = server.dump().await;
+    values.retain(|_, value| value.to_string().contains(field));
+    for value in values.values_mut() {
+        let path = if value.is_string() { "" } else { LEASE_RECORD };
+        let text = value.pointer_mut(path).unwrap();
+
+        let mut record = text.as_str().unwrap().parse().unwrap();
+        edit(&mut record);
+        *text = record.to_string().into();
+    }
+    server.load(&values).await;
+}
+
+/// Copies the waiter and the occurrence of a record, until there is room for one more of each.
+fn almost_fill(record: &mut Value) {
     let claims = record["claims"].as_array_mut().unwrap();
     let mut waiter = claims[1].clone();
     claims.truncate(1);
@@ -63,6 +120,4 @@ fn almost_fill(text: &str) -> String {
     let list = record["mark"]["done"].as_array_mut().unwrap();
     let expiry = list[0][1].clone();
     list.extend((1..MAX_OCCURRENCES - 1).map(|number| json!([format!("{number:032x}"), expiry])));
-
-    record.to_string()
 }

@@ -6,7 +6,9 @@ use serde_json::{Value, json};
 
 use super::fixture::{TICK, config, spawn_backend};
 use crate::scenarios::{
-    full_records::assert_full_mark_fits_beside_full_queue,
+    full_records::{
+        assert_full_mark_fits_beside_full_queue, assert_largest_records_are_listed_and_swept,
+    },
     recordings::{RawValues, RecordedServer},
 };
 
@@ -56,6 +58,12 @@ impl RecordedServer for ZookeeperServer {
 #[tokio::test]
 async fn a_full_mark_fits_beside_a_full_queue() {
     assert_full_mark_fits_beside_full_queue(&ZookeeperServer::start(TICK)).await;
+}
+
+/// Each record is a reply of its own, so a few show as much as a full page.
+#[tokio::test]
+async fn the_largest_records_are_listed_and_swept() {
+    assert_largest_records_are_listed_and_swept(&ZookeeperServer::start(TICK), 20).await;
 }
 
 mod essential {

@@ -16,7 +16,7 @@ use crate::batcher::{self, Batcher};
 
 /// The maximum number of reads in one transaction. By default, etcd accepts 128 operations per
 /// transaction.
-const MAX_BATCH_SIZE: usize = 128;
+pub(super) const MAX_BATCH_SIZE: usize = 128;
 
 type ReadResult = Result<(Option<ResponseHeader>, RangeResponse), BackendError>;
 
@@ -55,7 +55,7 @@ async fn read_batch(
     let count = ranges.len();
     if count > 1 {
         match read_in_transaction(connections, connection, ranges.clone()).await {
-            // The combined response may exceed the size limit, so fall back to single reads.
+            // A batch that includes a page may exceed the size limit, so fall back to single reads.
             Err(error) if error.category() == ErrorCategory::Protocol => {}
             Err(error) => return batcher::repeat_error(error, count),
             Ok(results) => return results,

@@ -8,7 +8,7 @@ use kube::{
     Client, Config,
     client::{Body, ConfigExt as _},
 };
-use pawl_lock::{BackendError, backend::ErrorCategory};
+use pawl_lock::{BackendError, backend::ErrorCategory, record::MAX_RECORD_BYTES};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio_util::sync::CancellationToken;
@@ -23,8 +23,9 @@ use crate::{
     connection::{dns::HttpResolver, manager::Dialer, pool},
 };
 
-/// The maximum size of a response body. The largest responses are the pages of a listing.
-const MAX_RESPONSE_BYTES: usize = 32 << 20;
+/// The maximum size of a response body: a page of the largest records, whose quotes are escaped
+/// once more.
+const MAX_RESPONSE_BYTES: usize = PAGE_SIZE * 2 * MAX_RECORD_BYTES;
 
 /// The number of Leases in a page that background work lists.
 pub(super) const PAGE_SIZE: usize = 200;
