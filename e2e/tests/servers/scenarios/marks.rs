@@ -35,8 +35,7 @@ async fn succeed(sidecar: &SidecarProcess, job: &str, body: &Value) {
     assert_eq!(response.status, 204, "{response:?}");
 }
 
-/// The other version finds every run of a full mark, forgets one, and adds one. It may then drop
-/// all but the last 64.
+/// The other version finds every run of a full mark, forgets one, and adds one.
 pub(crate) async fn another_version_reads_and_writes_a_full_mark(backend: &str) {
     let policies = policy_dir(&spec(backend));
     let environment = environment(backend).await;
@@ -70,7 +69,7 @@ pub(crate) async fn another_version_reads_and_writes_a_full_mark(backend: &str) 
 
     succeed(&this, &job, &run(1)).await;
     succeed(&other, &job, &json!({"occurrence": "other", "keep": "1h"})).await;
-    for name in ["other", "1", &(MAX_OCCURRENCES - 62).to_string()] {
+    for name in ["other", "1", "2"] {
         assert!(is_done(name).await, "{name}");
     }
     succeed(&this, &job, &run(MAX_OCCURRENCES)).await;
