@@ -230,8 +230,8 @@ paths:
       description: |
         As an acquire, also as a stream. Release the lease with `done=true` when the run has succeeded. Later callers with
         the same occurrence, and those that wait, then get 409 for the time `keep`. The key's mark remembers the last 256
-        occurrences that succeeded. They have no order, so any other one runs. If all 256 are from the last 15 minutes and
-        had no `keep`, another run without `keep` gets 422 `too_many_occurrences`.
+        occurrences that succeeded. They have no order, so any other one runs. If all 256 ran within 15 minutes and had no
+        `keep`, another run without `keep` gets 422 `too_many_occurrences`, until the oldest is a day old.
       parameters:
         - $ref: "#/components/parameters/idempotencyKey"
       requestBody:

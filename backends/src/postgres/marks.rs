@@ -37,6 +37,7 @@ struct EncodedMark {
 impl EncodedMark {
     fn decode(self) -> Option<Mark> {
         let first_expiry_in = Duration::from_millis(self.first_expiry_in_ms);
+        let age = Duration::from_millis(self.age_ms);
         Some(Mark {
             is_done: self.is_done,
             occurrence_count: self.count,
@@ -45,9 +46,9 @@ impl EncodedMark {
                 owner: decode_owner(&self.owner)?,
                 token: FencingToken::try_new(self.token).ok()?,
                 at_ms: self.at_ms,
-                age: Duration::from_millis(self.age_ms),
+                age,
             },
-            burst_remaining: burst_remaining(self.count, first_expiry_in),
+            burst_remaining: burst_remaining(self.count, first_expiry_in, age),
         })
     }
 }

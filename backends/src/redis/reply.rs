@@ -242,17 +242,18 @@ pub fn parse_mark(text: &str) -> Option<Option<Mark>> {
         return None;
     };
     let occurrence_count = count.parse().ok()?;
+    let age = parse_millis(age)?;
 
     Some(Some(Mark {
         is_done: is_done == "1",
         occurrence_count,
-        burst_remaining: burst_remaining(occurrence_count, parse_millis(expiry_in)?),
+        burst_remaining: burst_remaining(occurrence_count, parse_millis(expiry_in)?, age),
         last_success: LastSuccess {
             occurrence: occurrence.parse().ok()?,
             owner: owner.parse().ok()?,
             token: FencingToken::try_new(token.parse().ok()?).ok()?,
             at_ms: since.parse().ok()?,
-            age: parse_millis(age)?,
+            age,
         },
     }))
 }

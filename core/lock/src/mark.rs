@@ -4,8 +4,9 @@
 //! lists the last [`MAX_OCCURRENCES`] occurrences that succeeded, each with its own expiry, and
 //! describes the [newest](LastSuccess) of them. It exists until its last occurrence has expired.
 //!
-//! A *burst* is a full mark whose runs are all recent and have the [`DEFAULT_KEEP`]. Its caller
-//! probably uses occurrences for items, so another such run is refused instead of dropping one.
+//! A *burst* is a full mark whose runs have the [`DEFAULT_KEEP`], and span at most the
+//! [`BURST_WINDOW`]. Its caller probably uses occurrences for items, so for the [`BURST_DURATION`],
+//! another such run is refused instead of dropping one.
 //!
 //! # Why it is correct
 //! * The lock is on the key, so runs of one job never overlap.
@@ -29,8 +30,12 @@ pub const MAX_OCCURRENCES: usize = 256;
 /// can set nearly as much, so an expiry shows whether its run had the default, and when that was.
 pub const DEFAULT_KEEP: Duration = Duration::from_hours(36_500 * 24);
 
-/// How long a run counts as part of a burst.
+/// The longest time between the oldest and the newest run of a burst.
 pub const BURST_WINDOW: Duration = Duration::from_mins(15);
+
+/// How long a mark remains a burst after its oldest run. That outlasts the next passes of a loop.
+/// It has to end, or a backfill or a wrong clock would stop a daily job for ever.
+pub const BURST_DURATION: Duration = Duration::from_hours(24);
 
 /// A key's mark, as returned by [`Backend::read_mark`](crate::Backend::read_mark).
 #[derive(Clone, PartialEq, Eq, Debug)]
@@ -46,13 +51,21 @@ pub struct Mark {
 }
 
 /// Returns how long a mark remains a burst, or `None` if it is none. It lists `occurrence_count`
-/// occurrences that have not expired, and the first of them expires in `first_expiry_in`.
-pub fn burst_remaining(occurrence_count: usize, first_expiry_in: Duration) -> Option<Duration> {
-    let remaining = first_expiry_in.saturating_sub(DEFAULT_KEEP.saturating_sub(BURST_WINDOW));
+/// occurrences that have not expired, and the first of them expires in `first_expiry_in`. The age
+/// of its newest run must be measured on the same clock.
+pub fn burst_remaining(
+    occurrence_count: usize,
+    first_expiry_in: Duration,
+    newest_age: Duration,
+) -> Option<Duration> {
+    let oldest_age = DEFAULT_KEEP.saturating_sub(first_expiry_in);
+    let is_dense = oldest_age.saturating_sub(newest_age) <= BURST_WINDOW;
 
     // Runs that lie far in the future had a wrong clock, and must not stop the job until then.
-    let is_recent = !remaining.is_zero() && remaining <= BURST_WINDOW * 2;
-    (occurrence_count >= MAX_OCCURRENCES && is_recent).then_some(remaining)
+    let remaining = first_expiry_in.saturating_sub(DEFAULT_KEEP.saturating_sub(BURST_DURATION));
+    let is_recent = !remaining.is_zero() && remaining <= BURST_DURATION + BURST_WINDOW;
+
+    (occurrence_count >= MAX_OCCURRENCES && is_dense && is_recent).then_some(remaining)
 }
 
 /// The newest successful run of a job. For display only.
@@ -190,11 +203,17 @@ impl<const MAX: usize> OccurrenceList<MAX> {
         self.valid_at(wall_ms).next().is_some()
     }
 
-    /// Returns the time until the first of the entries that are valid at `wall_ms` expires.
-    pub fn first_expiry_in(&self, wall_ms: i64) -> Option<Duration> {
+    /// Returns how long after `wall_ms` the list remains a burst. See [`burst_remaining`].
+    pub fn burst_remaining(&self, wall_ms: i64) -> Option<Duration> {
         let expiries = self.0.iter().map(|&ListEntry(_, until_ms)| until_ms);
-        let first_ms = expiries.filter(|&until_ms| wall_ms < until_ms).min()?;
-        Some(Duration::from_millis(first_ms.abs_diff(wall_ms)))
+        let expiries_in = expiries
+            .filter(|&until_ms| wall_ms < until_ms)
+            .map(|until_ms| Duration::from_millis(until_ms.abs_diff(wall_ms)));
+
+        // The stored time of the newest run would not do, because the expiries allow for the
+        // difference between the clocks of the sidecar and the server.
+        let newest_age = DEFAULT_KEEP.saturating_sub(expiries_in.clone().max()?);
+        burst_remaining(expiries_in.clone().count(), expiries_in.min()?, newest_age)
     }
 
     /// Returns the entries that are valid at `wall_ms`, newest first.
@@ -210,26 +229,39 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_burst_is_a_full_mark_of_recent_runs_with_the_default_keep() {
-        let minutes = Duration::from_mins;
-        let aged = |age| DEFAULT_KEEP.saturating_sub(minutes(age));
+    fn a_full_mark_of_runs_within_15_minutes_is_a_burst_for_a_day() {
+        const DAY: i64 = 24 * 60;
+        const MINUTE_MS: i64 = 60_000;
+        let century_ms = i64::try_from(DEFAULT_KEEP.as_millis()).unwrap();
 
-        for (count, first_expiry_in, expected) in [
-            (MAX_OCCURRENCES, aged(0), Some(minutes(15))),
-            (MAX_OCCURRENCES, aged(14), Some(minutes(1))),
-            (MAX_OCCURRENCES, aged(15), None),
-            (MAX_OCCURRENCES - 1, aged(0), None),
-            (MAX_OCCURRENCES, minutes(5), None),
+        // All times are in minutes.
+        for (count, oldest_age, newest_age, expected) in [
+            (MAX_OCCURRENCES, 0, 0, Some(DAY)),
+            (MAX_OCCURRENCES, 15, 0, Some(DAY - 15)),
+            (MAX_OCCURRENCES, 16, 0, None),
+            (MAX_OCCURRENCES, 75, 60, Some(DAY - 75)),
+            (MAX_OCCURRENCES, 76, 60, None),
+            (MAX_OCCURRENCES, DAY - 1, DAY - 2, Some(1)),
+            (MAX_OCCURRENCES, DAY, DAY - 2, None),
+            (MAX_OCCURRENCES - 1, 0, 0, None),
+            // A run with `keep` looks about a century old.
+            (MAX_OCCURRENCES, 36_100 * DAY, 36_100 * DAY, None),
             // The clock was set back.
-            (
-                MAX_OCCURRENCES,
-                DEFAULT_KEEP + minutes(1),
-                Some(minutes(16)),
-            ),
-            (MAX_OCCURRENCES, DEFAULT_KEEP + minutes(16), None),
+            (MAX_OCCURRENCES, -15, -15, Some(DAY + 15)),
+            (MAX_OCCURRENCES, -16, -16, None),
         ] {
-            let remaining = burst_remaining(count, first_expiry_in);
-            assert_eq!(remaining, expected, "{count}, {first_expiry_in:?}");
+            let mut list = OccurrenceList::<MAX_OCCURRENCES>::default();
+            for number in 0..count {
+                let age = if number == 0 { oldest_age } else { newest_age };
+                list.add(
+                    OccurrenceDigest(number as u128),
+                    century_ms - age * MINUTE_MS,
+                );
+            }
+
+            let expected = expected.map(|minutes| Duration::from_mins(minutes.unsigned_abs()));
+            let case = (count, oldest_age, newest_age);
+            assert_eq!(list.burst_remaining(0), expected, "{case:?}");
         }
     }
 

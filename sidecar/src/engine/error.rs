@@ -138,9 +138,10 @@ pub enum EngineError {
     /// The run has no `keep`, and the key's mark is a burst, from which it would drop a recent run.
     #[error(
         "did not start the run: the key {key} remembers only {MAX_OCCURRENCES} occurrences, and \
-         all of them ran in the last {} minutes, so one could run twice; give each item, such as \
-         a tenant or a message, a key of its own, under which it runs anew, or if the oldest \
-         occurrences may run again, set keep",
+         all of them ran within {} minutes, so it refuses new ones for a day; give each item, such \
+         as a tenant or a day of a backfill, a key of its own, under which it runs anew, or if all \
+         runs may repeat, as they do when a loop over more than {MAX_OCCURRENCES} items starts \
+         again, set keep",
         BURST_WINDOW.as_secs() / 60
     )]
     TooManyOccurrences {

@@ -67,7 +67,10 @@ fn a_repeated_loop_over_256_occurrences_runs_none_again() {
     let problem = refusal.json();
     assert_eq!(problem["code"], "too_many_occurrences");
     let retry_after_ms = problem["retryAfterMs"].as_u64().unwrap();
-    assert!((600_000..=900_000).contains(&retry_after_ms), "{problem}");
+    assert!(
+        (86_000_000..=86_400_000).contains(&retry_after_ms),
+        "{problem}"
+    );
     for remedy in ["a key of its own", "set keep"] {
         assert!(problem["detail"].as_str().unwrap().contains(remedy));
     }

@@ -11,7 +11,6 @@ use crate::{
     lease::LockMode,
     mark::{
         LastSuccess, Mark, MarkChange, MarkRequest, MarkResponse, OccurrenceDigest, OccurrenceList,
-        burst_remaining,
     },
 };
 
@@ -53,12 +52,11 @@ impl RecordUpdate<'_> {
         let wall_ms = self.context.wall_bounds.earliest_ms;
         let mark = self.record.valid_mark(wall_ms)?;
         let digest = occurrence.map(OccurrenceDigest::of);
-        let occurrence_count = mark.list.valid_at(wall_ms).count();
 
         Some(Mark {
             is_done: digest.is_some_and(|digest| mark.list.contains(digest, wall_ms)),
-            occurrence_count,
-            burst_remaining: burst_remaining(occurrence_count, mark.list.first_expiry_in(wall_ms)?),
+            occurrence_count: mark.list.valid_at(wall_ms).count(),
+            burst_remaining: mark.list.burst_remaining(wall_ms),
             last_success: LastSuccess {
                 occurrence: mark.occurrence.clone(),
                 owner: mark.owner.clone(),

@@ -7,7 +7,7 @@ use pawl_lock::{
     Deadline, Key,
     backend::{AcquireRequest, ReleaseRequest, RenewResponse},
     lease::LockMode,
-    mark::{BURST_WINDOW, DEFAULT_KEEP, MAX_OCCURRENCES, MarkChange, MarkRequest, MarkResponse},
+    mark::{DEFAULT_KEEP, MAX_OCCURRENCES, MarkChange, MarkRequest, MarkResponse},
 };
 use tokio::time::{Instant, sleep};
 
@@ -176,8 +176,8 @@ pub async fn a_mark_lists_the_last_occurrences(cx: &CaseContext) {
     }
 }
 
-/// A full mark is a burst while all of its runs have the default `keep`, and are recent. The time
-/// that remains also shows that the server has stored the century exactly.
+/// A full mark is a burst for a day if all of its runs have the default `keep`, and are close
+/// together. The time that remains also shows that the server has stored the century exactly.
 pub async fn a_full_mark_of_recent_runs_is_a_burst(cx: &CaseContext) {
     let [a, b] = cx.sidecars().await;
     let (key, hold, token) = cx.hold_new_key(&a).await;
@@ -198,7 +198,8 @@ pub async fn a_full_mark_of_recent_runs_is_a_burst(cx: &CaseContext) {
 
     // The oldest run counts, wherever it is listed. A shorter `keep` looks like an older run.
     let minutes = Duration::from_mins;
-    for (age, expected) in [(0, BURST_WINDOW), (10, minutes(5))] {
+    for age in [0, 10] {
+        let expected = minutes(24 * 60 - age);
         add(0, DEFAULT_KEEP.saturating_sub(minutes(age))).await;
         let remaining = burst_remaining().await.expect("the mark is a burst");
         assert!(remaining.abs_diff(expected) < LONG_TTL, "{remaining:?}");
@@ -207,6 +208,12 @@ pub async fn a_full_mark_of_recent_runs_is_a_burst(cx: &CaseContext) {
         add(0, keep).await;
         assert_eq!(burst_remaining().await, None);
     }
+
+    // It stays one after its oldest run has become 15 minutes old.
+    let margin = Duration::from_secs(1);
+    add(0, DEFAULT_KEEP.saturating_sub(minutes(15)) + margin).await;
+    sleep(margin * 2).await;
+    assert!(burst_remaining().await.is_some());
 }
 
 /// Forgetting also succeeds if there is no mark. It leaves the hold and other keys alone, and the

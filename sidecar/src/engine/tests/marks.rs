@@ -137,7 +137,7 @@ fn an_occurrence_is_done_for_a_century_unless_the_release_overrides_that() {
 }
 
 #[test]
-fn a_burst_is_refused_until_its_oldest_run_is_15_minutes_old() {
+fn a_burst_is_refused_until_its_oldest_run_is_a_day_old() {
     with_harness(SPEC, async |harness| {
         let oldest_age = Duration::from_mins(5);
         succeed(&harness, "0", None).await;
@@ -150,13 +150,24 @@ fn a_burst_is_refused_until_its_oldest_run_is_15_minutes_old() {
         else {
             panic!("the run should be refused");
         };
-        assert_eq!(retry_after + oldest_age, BURST_WINDOW);
+        assert_eq!(retry_after + oldest_age, DAY);
         assert!(is_done(&harness, "0").await);
 
         harness.jump_clock(retry_after.saturating_sub(MILLISECOND));
         assert!(start(&harness, "new").is_err());
         harness.jump_clock(MILLISECOND);
         succeed(&harness, "new", None).await;
+    });
+}
+
+#[test]
+fn runs_that_span_more_than_15_minutes_are_no_burst() {
+    with_harness(SPEC, async |harness| {
+        succeed(&harness, "0", None).await;
+        harness.jump_clock(BURST_WINDOW + MILLISECOND);
+        for number in 1..=MAX_OCCURRENCES {
+            succeed(&harness, &number.to_string(), None).await;
+        }
     });
 }
 
