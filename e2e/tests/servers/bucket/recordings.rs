@@ -10,9 +10,7 @@ use serde_json::{Value, json};
 
 use super::spawn_backend;
 use crate::scenarios::{
-    full_records::{
-        assert_full_mark_fits_beside_full_queue, assert_largest_records_are_listed_and_swept,
-    },
+    full_records::{assert_full_mark_fits_beside_full_queue, assert_largest_records_are_listed},
     recordings::{RawValues, RecordedServer},
 };
 
@@ -61,9 +59,10 @@ async fn a_full_mark_fits_beside_a_full_queue() {
     assert_full_mark_fits_beside_full_queue(&BucketServer::minio(None)).await;
 }
 
+/// MinIO has no conditional deletes, so nothing is swept.
 #[tokio::test]
-async fn the_largest_records_are_listed_and_swept() {
-    assert_largest_records_are_listed_and_swept(&BucketServer::minio(None), 100).await;
+async fn the_largest_records_are_listed() {
+    assert_largest_records_are_listed(&BucketServer::minio(None), 100).await;
 }
 
 mod essential {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use futures::{StreamExt as _, stream};
 use pawl_backends::RECORD_FULL;
 use pawl_e2e::harness::{
-    AcquireRequestExt as _, acquire_request, assert_extended, done_request, wait_for,
+    AcquireRequestExt as _, BackendHandle, acquire_request, assert_extended, done_request, wait_for,
 };
 use pawl_lock::{
     Owner,
@@ -18,6 +18,9 @@ use super::recordings::RecordedServer;
 
 /// Where a Lease has its record.
 const LEASE_RECORD: &str = "/metadata/annotations/pawl.dev~1record";
+
+/// The key of a record that a sweep deletes. It is sorted after the large ones.
+const UNUSED_KEY: &str = "unused-key";
 
 /// Asserts that a record takes its last waiter and its last occurrence. The others are copies that
 /// are stored directly, because a call for each would take minutes.
@@ -51,7 +54,24 @@ pub(crate) async fn assert_largest_records_are_listed_and_swept(
     server: &impl RecordedServer,
     count: usize,
 ) {
-    const UNUSED_KEY: &str = "unused-key";
+    let _sweeper = assert_largest_records_are_listed(server, count).await;
+
+    wait_for("the unused record to be deleted")
+        .within(Duration::from_mins(2))
+        .every(Duration::from_secs(2))
+        .until(async || {
+            let values = server.dump().await;
+            !values.keys().any(|name| name.contains(UNUSED_KEY))
+        })
+        .await;
+}
+
+/// Stores `count` records of the largest size and an unused one, and asserts that a list gets past
+/// them. Returns the sidecar that has listed them.
+pub(crate) async fn assert_largest_records_are_listed(
+    server: &impl RecordedServer,
+    count: usize,
+) -> BackendHandle {
     let first = server.open_backend();
     stream::iter(0..count)
         .for_each_concurrent(8, async |number| {
@@ -81,15 +101,7 @@ pub(crate) async fn assert_largest_records_are_listed_and_swept(
     let sidecar = server.open_backend();
     sidecar.acquire_until_granted(&acquire_request("top")).await;
     assert_eq!(Vec::from_iter(sidecar.list_held("").await.keys()), ["top"]);
-
-    wait_for("the unused record to be deleted")
-        .within(Duration::from_mins(2))
-        .every(Duration::from_secs(2))
-        .until(async || {
-            let values = server.dump().await;
-            !values.keys().any(|name| name.contains(UNUSED_KEY))
-        })
-        .await;
+    sidecar
 }
 
 /// Changes the stored records that have this field.
