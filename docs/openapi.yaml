@@ -498,8 +498,8 @@ paths:
       tags: [locks]
       summary: Whether all policies grant locks
       description: >-
-        The sidecar checks the backend for this request, which takes up to about 10 s if it hangs. The status code is 200
-        even if no lock is granted.
+        The sidecar checks the backend, or reuses a check of the last second, and responds within 10 s. The status code is
+        200 even if no lock is granted.
       responses:
         "200":
           description: The result of the check.
@@ -522,8 +522,8 @@ paths:
       tags: [locks]
       summary: Whether a policy grants locks
       description: >-
-        The sidecar checks the backend for this request, which takes up to about 10 s if it hangs. The status code is 200
-        even if no lock is granted.
+        The sidecar checks the backend, or reuses a check of the last second, and responds within 10 s. The status code is
+        200 even if no lock is granted.
       responses:
         "200":
           description: The result of the check.

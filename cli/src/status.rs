@@ -31,7 +31,7 @@ pub(crate) fn status(options: &StatusOptions) -> Result<u8, CliError> {
         "/v1/status".into()
     };
 
-    // A health check wants the present state, so nothing is retried.
+    // The caller wants the present state, so nothing is retried.
     let status = sidecar.get(&path, RESPONSE_TIMEOUT)?;
     if options.json {
         print_stdout(&status)?;

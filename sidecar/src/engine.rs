@@ -51,6 +51,7 @@ use std::{
 
 use pawl_kit::{admin::Readiness, clock::Clock};
 use pawl_lock::Owner;
+use tokio::sync::Semaphore;
 
 pub use driver::EngineTaskError;
 pub use error::{EngineError, FieldError, LimitKind, OverloadCause};
@@ -133,6 +134,8 @@ struct EngineInner {
     reporter: RefCell<StatusReporter>,
     /// Whether the published status is out of date.
     is_status_stale: Cell<bool>,
+    /// Limits the health checks that run for requests.
+    check_turns: Semaphore,
 }
 
 /// The dependencies and limits that an [`Engine`] is created with.
@@ -199,6 +202,7 @@ impl Engine {
                 state: RefCell::new(state),
                 reporter: RefCell::new(reporter),
                 is_status_stale: Cell::new(true),
+                check_turns: Semaphore::new(checks::MAX_AWAITED_CHECKS),
             }),
         }
     }

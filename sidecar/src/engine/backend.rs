@@ -20,11 +20,13 @@ use super::{
     shared_state::SharedBackendState,
 };
 use break_hints::BreakHints;
+use check_log::CheckLog;
 use health::HealthRecord;
 use mailbox::Mailbox;
 use succession::Succession;
 
 mod break_hints;
+pub(super) mod check_log;
 pub(super) mod health;
 pub(super) mod mailbox;
 mod succession;
@@ -40,8 +42,7 @@ pub(crate) struct PolicyBackend {
     /// The keys for which the supervisor has to look for a request to break a lease.
     pub(crate) break_hints: BreakHints,
     pub(crate) health: RefCell<HealthRecord>,
-    /// When the last completed health check started. It is locked during a check.
-    pub(crate) last_check: tokio::sync::Mutex<Option<Instant>>,
+    pub(crate) checks: CheckLog,
     pub(crate) slots: SlotIndex,
     pub(crate) succession: Succession,
 }
@@ -84,7 +85,7 @@ impl PolicyBackend {
             mailbox: Arc::new(mailbox),
             break_hints: BreakHints::default(),
             health: RefCell::default(),
-            last_check: tokio::sync::Mutex::default(),
+            checks: CheckLog::default(),
             slots: SlotIndex::default(),
             succession: Succession::default(),
         }

@@ -1,13 +1,13 @@
 //! Runs the health check of a backend, and applies its result.
 
-use std::{rc::Rc, time::Duration};
+use std::{pin::pin, rc::Rc, time::Duration};
 
 use pawl_kit::clock::Clock;
 use pawl_lock::{Instant, backend::status_reasons};
 
 use super::{
     Engine,
-    backend::{PolicyBackend, health::BackendHealth},
+    backend::{PolicyBackend, check_log::CheckTimes, health::BackendHealth},
     error::describe_pause,
 };
 
@@ -17,39 +17,64 @@ pub(crate) const MIN_CHECK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How far two estimates of the end of a recovery pause may differ before the new one is reported.
 const RECOVERY_END_TOLERANCE: Duration = Duration::from_secs(5);
 
-/// Runs a health check for a request, unless one has started at `since` or later. Cancel safe.
-pub(crate) async fn check_health_since(
-    engine: &Engine,
-    backend: &Rc<PolicyBackend>,
-    since: Instant,
-) {
-    let mut last_check = backend.last_check.lock().await;
-    if *last_check >= Some(since) {
+/// How many backends are checked for requests at a time. On Postgres, each check needs one of the
+/// server's spare connections.
+pub(super) const MAX_AWAITED_CHECKS: usize = 4;
+
+/// After how long such a check stops counting, so that a frozen server does not keep the others
+/// from being checked.
+const MAX_TURN: Duration = Duration::from_secs(1);
+
+/// Runs the health checks that requests wait for, each to its end. Never returns.
+pub(crate) async fn run_awaited_checks(engine: &Engine, backend: &Rc<PolicyBackend>) {
+    loop {
+        backend.checks.until_awaited().await;
+        let turn = engine.inner.check_turns.acquire().await;
+
+        // The check connects, so the supervisor has to disconnect again later. If that wakes the
+        // supervisor, let it start its first check, which then serves the requests too.
+        backend.client.usage.record();
+        tokio::task::yield_now().await;
+
+        let mut check = pin!(check_if_awaited(engine, backend));
+        tokio::select! {
+            () = &mut check => {}
+            () = engine.clock().sleep(MAX_TURN) => {
+                drop(turn);
+                check.await;
+            }
+        }
+    }
+}
+
+/// Runs a health check, unless another one ends first.
+async fn check_if_awaited(engine: &Engine, backend: &Rc<PolicyBackend>) {
+    let _running = backend.checks.running.lock().await;
+    if !backend.checks.is_awaited() {
         return;
     }
 
-    // The supervisor has to learn of a problem, so that it notices its end.
+    // The supervisor's schedule has to learn of a problem, so that it notices its end.
     let was_healthy = backend.health.borrow().latest.is_ready() == Some(true);
-    if !run_check(engine, backend, &mut last_check).await && was_healthy {
+    if !run_check(engine, backend).await && was_healthy {
         backend.client.check_requested.notify_one();
     }
 }
 
 /// Runs a health check, applies the result, and returns whether the backend is healthy.
 pub(crate) async fn check_health(engine: &Engine, backend: &Rc<PolicyBackend>) -> bool {
-    let mut last_check = backend.last_check.lock().await;
-    run_check(engine, backend, &mut last_check).await
+    let _running = backend.checks.running.lock().await;
+    run_check(engine, backend).await
 }
 
-async fn run_check(
-    engine: &Engine,
-    backend: &Rc<PolicyBackend>,
-    last_check: &mut Option<Instant>,
-) -> bool {
+async fn run_check(engine: &Engine, backend: &Rc<PolicyBackend>) -> bool {
     let clock = engine.clock();
     let started_at = clock.now();
     let health = probe(clock, backend).await;
-    *last_check = Some(started_at);
+    backend.checks.record(CheckTimes {
+        started_at,
+        ended_at: clock.now(),
+    });
     let is_healthy = health.is_ready() == Some(true);
 
     backend

@@ -2,14 +2,19 @@
 
 use std::time::Duration;
 
-use pawl_backends::postgres::SCHEMA_REVISION;
-use pawl_e2e::server::{
-    pgbouncer::PgBouncer,
-    postgres::{PostgresOptions, PostgresServer, multi_host_url},
+use pawl_backends::postgres::{PostgresMode, SCHEMA_REVISION};
+use pawl_e2e::{
+    server::{
+        pgbouncer::PgBouncer,
+        postgres::{PostgresOptions, PostgresServer, multi_host_url},
+        proxy::TcpProxy,
+    },
+    sidecar::requests::call,
 };
 use pawl_fixtures::{cli::EXIT_UNAVAILABLE, wait::wait_for};
+use tokio::time::Instant;
 
-use super::fixture::{declare_lossless, start_synchronous_pair, wait_for_sessions};
+use super::fixture::{declare_lossless, start_sidecar, start_synchronous_pair, wait_for_sessions};
 use crate::scenarios::{
     on_call::{IDLE_REPAIRS, LOOKS, Terminal, at},
     recordings::RecordedServer as _,
@@ -91,7 +96,7 @@ mod essential {
             .wait_for_output("locks resume in ");
         standby.end_recovery_pause();
         terminal
-            .pawl(&format!("status{}", at(&sidecar)))
+            .later_status(&sidecar)
             .assert_exit_with(0, "grants locks: yes\n");
     }
 }
@@ -129,6 +134,23 @@ async fn a_look_works_through_a_pooler() {
 }
 
 #[tokio::test]
+async fn a_loop_of_status_requests_logs_in_once_a_second() {
+    let (server, _) = start();
+    let proxy = TcpProxy::start(server.port()).await;
+    let url = format!("postgres://127.0.0.1:{}/postgres", proxy.port());
+    let sidecar = start_sidecar(&url, PostgresMode::Advisory).await;
+
+    let (before, start) = (proxy.accepted_count(), Instant::now());
+    for _ in 0..50 {
+        let status = call(&sidecar, "GET", "/v1/status", "").await;
+        assert_eq!(status.body["grants"], true, "{status:?}");
+    }
+
+    let logins = u64::try_from(proxy.accepted_count() - before).unwrap();
+    assert!(logins <= start.elapsed().as_secs() + 2, "{logins} logins");
+}
+
+#[tokio::test]
 async fn a_look_at_a_lossless_schema_after_a_crash_shows_its_holds_and_no_pause() {
     let (server, terminal) = start();
     declare_lossless(&server);
@@ -163,7 +185,7 @@ async fn the_status_fails_while_grants_would_wait_for_a_missing_standby() {
     let [primary, standby] = start_synchronous_pair();
     let terminal = terminal_of("postgres", &format!("{}?mode=Row", primary.url()));
     let sidecar = terminal.start_sidecar("10s");
-    let status = || terminal.pawl(&format!("status{}", at(&sidecar)));
+    let status = || terminal.later_status(&sidecar);
     status().assert_exit(0);
 
     standby.stop();

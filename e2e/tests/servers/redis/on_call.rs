@@ -96,11 +96,11 @@ mod essential {
     }
 
     #[test]
-    fn the_status_follows_the_server_at_once() {
+    fn the_status_follows_the_server_within_a_second() {
         let server = start_server(&[]);
         let terminal = Terminal::new(server.url());
         let sidecar = terminal.start_sidecar("2s");
-        let status = || terminal.pawl(&format!("status{}", at(&sidecar)));
+        let status = || terminal.later_status(&sidecar);
         status().assert_exit_with(0, &format!("server: redis at {}", server.url()));
 
         server.kill();

@@ -11,7 +11,7 @@ use pawl_e2e::{
 };
 use tokio::time::sleep;
 
-use super::floods::{Holder, Request, send};
+use super::floods::{Holder, Request};
 
 const NEARBY: Duration = Duration::from_millis(10);
 const DELAY: Duration = Duration::from_millis(200);
@@ -83,7 +83,7 @@ async fn count_refusals(holder: &Holder) -> usize {
 
     let cycles = bursts.chain(steady).map(|start| async move {
         sleep(start).await;
-        send(&holder.sidecar, Request::Cycle).await.unwrap()
+        holder.send(Request::Cycle).await.unwrap()
     });
     let statuses = join_all(cycles).await;
 

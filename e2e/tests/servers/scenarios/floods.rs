@@ -3,7 +3,7 @@
 
 use std::{cell::Cell, time::Duration};
 
-use futures::future::join_all;
+use futures::{StreamExt as _, future::join_all, stream};
 use hyper::{Method, StatusCode};
 use pawl_e2e::{
     harness::{acquire_request, assert_extended},
@@ -25,32 +25,81 @@ const LEASES: usize = 20;
 const CALLERS: usize = 200;
 /// One and a half default ttls.
 const FLOOD_TIME: Duration = Duration::from_secs(15);
+/// After how long an impatient caller disconnects.
+const CALLER_TIMEOUT: Duration = Duration::from_millis(50);
+/// How many sidecars are flooded at a time.
+const CONCURRENT_FLOODS: usize = 3;
+
+/// Every endpoint that reaches a server. `KEY` stands for a new key, `HELD` for one of the leases
+/// that must survive, and `NEW` for a new lease.
+const ENDPOINTS: [Endpoint; 12] = [
+    ("GET", "/v1/status", ""),
+    ("GET", "/v1/status/-", ""),
+    ("GET", "/v1/keys/-", ""),
+    ("GET", "/v1/locks/-/KEY", ""),
+    ("POST", "/v1/locks/-/KEY", r#"{"maxHold": "1s"}"#),
+    (
+        "POST",
+        "/v1/locks/-",
+        r#"{"keys": ["KEY/a", "KEY/b"], "maxHold": "1s"}"#,
+    ),
+    ("GET", "/v1/once/-/KEY", ""),
+    ("POST", "/v1/once/-/KEY", r#"{"keep": "1s"}"#),
+    ("DELETE", "/v1/once/-/KEY", ""),
+    (
+        "POST",
+        "/v1/breaks/-/KEY",
+        r#"{"fencingToken": 1, "reason": "test"}"#,
+    ),
+    ("POST", "HELD/renew", ""),
+    ("DELETE", "NEW", ""),
+];
+
+/// A method, a path and a body.
+type Endpoint = (&'static str, &'static str, &'static str);
 
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Request {
     Inspect,
-    /// An inspection whose caller disconnects after 50 ms.
-    ImpatientInspect,
     Cycle,
+    /// A request whose caller disconnects after [`CALLER_TIMEOUT`].
+    Impatient(Endpoint),
 }
 
-/// The server takes a few dozen requests a second.
 pub(crate) async fn a_flood_on_a_slow_server_costs_no_lease(backend: &str) {
-    flood_sidecars(backend, |proxy| proxy.limit_requests(Some(12_000))).await;
+    flood_sidecars(backend, slow_server, [Request::Inspect, Request::Cycle]).await;
+}
+
+pub(crate) async fn a_flood_of_callers_who_leave_costs_no_lease(backend: &str) {
+    flood_sidecars(backend, slow_server, ENDPOINTS.map(Request::Impatient)).await;
 }
 
 pub(crate) async fn a_flood_on_a_narrow_link_costs_no_lease(backend: &str) {
-    flood_sidecars(backend, |proxy| {
+    let narrow_link = |proxy: &TcpProxy| {
         proxy.limit_requests(Some(32_000));
         proxy.limit_responses(Some(6_000));
-    })
-    .await;
+    };
+    let impatient = Request::Impatient(("GET", "/v1/locks/-/KEY", ""));
+    let requests = [Request::Inspect, impatient, Request::Cycle];
+    flood_sidecars(backend, narrow_link, requests).await;
+}
+
+/// Makes the server take a few dozen requests a second.
+fn slow_server(proxy: &TcpProxy) {
+    proxy.limit_requests(Some(12_000));
 }
 
 /// Floods one sidecar for each kind of request. Each has its own proxies.
-async fn flood_sidecars(backend: &str, slow_down: fn(&TcpProxy)) {
-    let requests = [Request::Inspect, Request::ImpatientInspect, Request::Cycle];
-    join_all(requests.map(|request| flood_sidecar(backend, slow_down, request))).await;
+async fn flood_sidecars(
+    backend: &str,
+    slow_down: fn(&TcpProxy),
+    requests: impl IntoIterator<Item = Request>,
+) {
+    stream::iter(requests)
+        .for_each_concurrent(CONCURRENT_FLOODS, |request| {
+            flood_sidecar(backend, slow_down, request)
+        })
+        .await;
 }
 
 /// A sidecar that holds leases, and reaches its servers through proxies.
@@ -79,20 +128,56 @@ impl Holder {
             leases.push(acquire(&sidecar, &fresh_key(), body).await.0);
         }
 
+        let holder = Self {
+            sidecar,
+            proxies,
+            leases,
+        };
+
         // A limited rate would make Redis take seconds for the first call of each script.
         for request in [Request::Inspect, Request::Cycle] {
-            send(&sidecar, request).await.unwrap();
+            holder.send(request).await.unwrap();
         }
         if matches!(backend, "redis" | "redlock") {
             for port in shared_servers::ports(backend) {
                 upload_background_scripts(port).await;
             }
         }
+        holder
+    }
 
-        Self {
-            sidecar,
-            proxies,
-            leases,
+    pub(super) async fn send(&self, request: Request) -> Result<StatusCode, HttpError> {
+        let key = fresh_key();
+        let lock_path = SidecarProcess::lock_path(&key);
+        let mut connection = self.sidecar.connect().await?;
+
+        match request {
+            Request::Inspect => Ok(connection.send(Method::GET, &lock_path, "").await?.0),
+            Request::Cycle => {
+                let (status, body) = connection.send(Method::POST, &lock_path, "").await?;
+                let lease = GrantedLease::parse(&body).filter(|_| status == StatusCode::OK);
+                if let Some(lease) = lease {
+                    connection.release(&lease.id).await?;
+                }
+                Ok(status)
+            }
+            Request::Impatient((method, path, body)) => {
+                let path = if path == "NEW" {
+                    let (status, body) = connection.send(Method::POST, &lock_path, "").await?;
+                    match GrantedLease::parse(&body) {
+                        Some(lease) => format!("/v1/leases/{}", lease.id),
+                        None => return Ok(status),
+                    }
+                } else {
+                    let held = &self.leases[rand::random_range(..LEASES)];
+                    path.replace("KEY", &key).replace("HELD", held)
+                };
+
+                let body = body.replace("KEY", &key);
+                let response = connection.send(method.parse()?, &path, body);
+                let response = timeout(CALLER_TIMEOUT, response).await;
+                response.map_or(Ok(StatusCode::REQUEST_TIMEOUT), |response| Ok(response?.0))
+            }
         }
     }
 
@@ -116,7 +201,11 @@ async fn upload_background_scripts(port: u16) {
 
 async fn flood_sidecar(backend: &str, slow_down: fn(&TcpProxy), request: Request) {
     let holder = Holder::start(backend, TcpProxy::start).await;
-    let sidecar = &holder.sidecar;
+    if let Request::Impatient(_) = request {
+        // This uploads the endpoint's scripts, and shows that the flood is not refused as invalid.
+        let status = holder.send(request).await.unwrap();
+        assert!(!matches!(status.as_u16(), 400 | 405 | 422), "{request:?}");
+    }
 
     holder.proxies.iter().for_each(slow_down);
     let served = Cell::new(0);
@@ -125,7 +214,7 @@ async fn flood_sidecar(backend: &str, slow_down: fn(&TcpProxy), request: Request
         seconds.set_missed_tick_behavior(MissedTickBehavior::Skip);
         loop {
             seconds.tick().await;
-            let is_served = send(sidecar, request).await.unwrap() == StatusCode::OK;
+            let is_served = holder.send(request).await.unwrap() == StatusCode::OK;
             served.update(|count| count + usize::from(is_served));
         }
     });
@@ -134,34 +223,10 @@ async fn flood_sidecar(backend: &str, slow_down: fn(&TcpProxy), request: Request
     let lost = holder.count_lost_leases().await;
     let served = served.get();
     eprintln!("{backend}, {request:?}: {served} requests served, {lost} leases lost");
-    assert_eq!(lost, 0, "{request:?}\n{}", sidecar.log());
-    assert!(served >= 30 || matches!(request, Request::ImpatientInspect));
+    assert_eq!(lost, 0, "{request:?}\n{}", holder.sidecar.log());
+    assert!(served >= 30 || matches!(request, Request::Impatient(_)));
 }
 
 fn fresh_key() -> String {
     format!("floods/{}", rand::random::<u64>())
-}
-
-pub(super) async fn send(
-    sidecar: &SidecarProcess,
-    request: Request,
-) -> Result<StatusCode, HttpError> {
-    let path = SidecarProcess::lock_path(&fresh_key());
-    let mut connection = sidecar.connect().await?;
-
-    match request {
-        Request::Inspect => Ok(connection.send(Method::GET, &path, "").await?.0),
-        Request::ImpatientInspect => {
-            let response = connection.send(Method::GET, &path, "");
-            let response = timeout(Duration::from_millis(50), response).await;
-            response.map_or(Ok(StatusCode::REQUEST_TIMEOUT), |response| Ok(response?.0))
-        }
-        Request::Cycle => {
-            let (status, body) = connection.send(Method::POST, &path, "").await?;
-            if let Some(lease) = GrantedLease::parse(&body).filter(|_| status == StatusCode::OK) {
-                connection.release(&lease.id).await?;
-            }
-            Ok(status)
-        }
-    }
 }

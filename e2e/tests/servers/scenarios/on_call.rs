@@ -43,6 +43,12 @@ impl Terminal {
         TestProcess::start(pawl.args(args.split(' ')).envs(self.variables.clone()))
     }
 
+    /// Starts `pawl status` at a running sidecar, once that can no longer reuse an earlier check.
+    pub(crate) fn later_status(&self, sidecar: &TestSidecar) -> TestProcess {
+        std::thread::sleep(Duration::from_millis(1_100));
+        self.pawl(&format!("status{}", at(sidecar)))
+    }
+
     /// Starts a sidecar of the application, whose leases all have this ttl.
     pub(crate) fn start_sidecar(&self, ttl: &str) -> TestSidecar {
         let sidecar = TestSidecar::start_without_files(|command| {

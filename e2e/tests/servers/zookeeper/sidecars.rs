@@ -15,6 +15,7 @@ mod alone {
     scenario_tests!("zookeeper":
         floods::a_flood_on_a_slow_server_costs_no_lease,
         floods::a_flood_on_a_narrow_link_costs_no_lease,
+        floods::a_flood_of_callers_who_leave_costs_no_lease,
         private_sidecars::twenty_concurrent_runs_exclude_each_other_and_leave_nothing,
     );
 }

@@ -1,25 +1,26 @@
 //! Finds out whether a policy grants locks right now, and how long its recovery pause lasts.
 //!
 //! The last health check may be minutes old, because an idle backend is disconnected. So whoever
-//! needs the truth gets a new one. Checks never overlap, and concurrent requests share one.
+//! needs the truth waits for a new one. Checks never overlap, and concurrent requests share one.
 
 use std::{rc::Rc, time::Duration};
 
 use pawl_backends::{Access, PAUSE_PENDING};
 use pawl_lock::{
     BackendError, Instant, Key, PolicyName,
-    backend::{ErrorCategory, Finding},
+    backend::{ErrorCategory, Finding, status_reasons},
 };
 
 use crate::engine::{
     Engine, EngineError, Policy,
-    backend::{PolicyBackend, health::BackendHealth},
+    backend::{check_log::CheckTimes, health::BackendHealth},
     calls::window::CallClass,
-    checks::check_health_since,
 };
 
-/// How old a health check may be for a list to rely on it.
+/// How old a health check may be for a list or a status to rely on it.
 const MAX_CHECK_AGE: Duration = Duration::from_secs(1);
+/// How long a status waits for a health check, so that its response takes less than 10 s.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(9);
 /// For how long a refused acquire outweighs a check that finds no problem.
 const REFUSAL_LIFETIME: Duration = Duration::from_mins(1);
 /// The key whose inspection shows a list whether the backend is in a pause.
@@ -81,17 +82,13 @@ impl Engine {
         policies
     }
 
-    /// Returns whether a policy grants locks, from a health check that starts after this call. This
-    /// method is cancel safe.
+    /// Returns whether a policy grants locks, from a health check that has ended at most a second
+    /// before this call. This method takes less than 10 s, and is cancel safe.
     pub async fn policy_status(&self, policy: &Policy) -> PolicyStatus {
-        if let Ok(backend) = policy.serving_backend() {
-            self.health_since(&backend, self.clock().now()).await;
-        }
+        let health = self.health_for_status(policy).await;
 
         // The policy may have changed meanwhile.
         let backend = policy.serving_backend();
-        let health = backend.as_ref().map(|it| it.health.borrow().latest.clone());
-        let health = health.unwrap_or_default();
         let is_failing = |finding: &&Finding| finding.fails_acquires;
 
         let obstacle = match &backend {
@@ -122,14 +119,41 @@ impl Engine {
             findings.push(Finding::warning(reason, message));
         }
 
-        let settings = policy.settings();
-        let server = settings.backend.spec.selected();
         PolicyStatus {
             name: policy.name().clone(),
-            server: server.map_or_default(|server| server.to_string()),
+            server: describe_server(policy),
             obstacle,
             pause: Pause::of(&health),
             findings,
+        }
+    }
+
+    /// Returns the health of a policy's backend, which is unknown if it has none.
+    async fn health_for_status(&self, policy: &Policy) -> BackendHealth {
+        let now = self.clock().now();
+        let mut since = now.saturating_sub(MAX_CHECK_AGE);
+
+        // A caller that has waited for the end of a pause must not find it again.
+        if let Ok(backend) = policy.serving_backend()
+            && let Some(pause) = Pause::of(&backend.health.borrow().latest)
+            && pause.until <= now
+        {
+            since = since.max(pause.until);
+        }
+
+        // The age counts from the end, so that slow checks do not follow each other without a gap.
+        tokio::select! {
+            biased;
+            health = self.recent_health(policy, |check| check.ended_at >= since) => {
+                health.unwrap_or_default()
+            }
+            () = self.clock().sleep(STATUS_TIMEOUT) => BackendHealth::Down {
+                reason: status_reasons::UNREACHABLE,
+                message: format!(
+                    "{} has not responded to the health check within {STATUS_TIMEOUT:?}",
+                    describe_server(policy)
+                ),
+            },
         }
     }
 
@@ -146,7 +170,10 @@ impl Engine {
             return Ok(known);
         }
 
-        match self.health_since(&backend, now).await {
+        match self
+            .recent_health(policy, |check| check.started_at >= now)
+            .await?
+        {
             BackendHealth::Down { message, .. } => {
                 let error = BackendError::not_applied(ErrorCategory::Unavailable, message);
                 Err(backend.client.wrap_error(now, error.into()))
@@ -162,8 +189,8 @@ impl Engine {
     /// lost its locks lists none. This method is cancel safe.
     ///
     /// # Errors
-    /// Returns [`EngineError::Backend`], [`EngineError::PolicyRefused`] or
-    /// [`EngineError::PolicyDraining`].
+    /// Returns [`EngineError::Backend`], [`EngineError::PolicyRefused`],
+    /// [`EngineError::PolicyDraining`] or [`EngineError::Draining`].
     pub async fn find_pause(&self, policy: &Policy) -> Result<Option<Pause>, EngineError> {
         let backend = policy.serving_backend()?;
         let key = Key::try_new(PROBE_KEY).expect("the probe's key is valid");
@@ -177,15 +204,34 @@ impl Engine {
 
         // In a Redis Cluster, another node than the key's may be paused.
         let since = self.clock().now().saturating_sub(MAX_CHECK_AGE);
-        let pause = Pause::of(&self.health_since(&backend, since).await);
+        let health = self.recent_health(policy, |check| check.started_at >= since);
+        let pause = Pause::of(&health.await?);
         Ok(pause.filter(|pause| pause.until > self.clock().now()))
     }
 
-    /// Returns the result of a health check that has started at `since` or later.
-    async fn health_since(&self, backend: &Rc<PolicyBackend>, since: Instant) -> BackendHealth {
-        // The check connects, so the supervisor has to disconnect again later.
-        backend.client.usage.record();
-        check_health_since(self, backend, since).await;
-        backend.health.borrow().latest.clone()
+    /// Waits for a health check that is recent enough, and returns its result. If an edit closes
+    /// the backend first, this waits for its successor.
+    async fn recent_health(
+        &self,
+        policy: &Policy,
+        is_recent: impl Fn(CheckTimes) -> bool,
+    ) -> Result<BackendHealth, EngineError> {
+        loop {
+            let backend = policy.serving_backend()?;
+            if backend.checks.wait_for(&is_recent).await {
+                return Ok(backend.health.borrow().latest.clone());
+            }
+
+            // Only the end of the engine closes a backend that still serves its policy.
+            if Rc::ptr_eq(&backend, &policy.serving_backend()?) {
+                return Err(EngineError::Draining);
+            }
+        }
     }
+}
+
+fn describe_server(policy: &Policy) -> String {
+    let settings = policy.settings();
+    let server = settings.backend.spec.selected();
+    server.map_or_default(|server| server.to_string())
 }
