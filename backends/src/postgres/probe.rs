@@ -33,6 +33,7 @@ use super::{
     query::{DEFAULT_LOCK_TIMEOUT, TextRow, query},
     trust,
 };
+use crate::Access;
 
 /// The oldest supported server version, in the format of `server_version_num`.
 const MIN_SERVER_VERSION: i64 = 120_000;
@@ -97,7 +98,7 @@ pub(super) async fn accept_server(
     let server_clock = ServerClock::new(config.clock.clone(), server.server_us);
     let is_pooled = handshake_pid != server.backend_pid;
 
-    let findings = collect_findings(&server, is_pooled, config.mode);
+    let findings = collect_findings(&server, is_pooled, config.mode, config.participant.access);
     if let Some(finding) = findings.into_iter().find(|finding| finding.is_fatal) {
         return Err(PostgresError::Unsafe(finding));
     }
@@ -166,6 +167,7 @@ pub(super) fn collect_findings(
     server: &PostgresServerInfo,
     is_pooled: bool,
     mode: PostgresMode,
+    access: Access,
 ) -> Vec<Finding> {
     let mut findings = Vec::new();
 
@@ -180,7 +182,7 @@ pub(super) fn collect_findings(
     }
 
     if is_pooled {
-        findings.push(pooler_finding(mode));
+        findings.push(pooler_finding(mode, access));
     }
 
     // A direct session sets its own level. The schema refuses each such call too, but this keeps
@@ -211,9 +213,14 @@ pub(super) fn collect_findings(
     findings
 }
 
-/// Returns the finding for a detected pooler, which is only fatal in Advisory mode.
-fn pooler_finding(mode: PostgresMode) -> Finding {
+/// Returns the finding for a detected pooler, which is only fatal for a backend that takes session
+/// locks.
+fn pooler_finding(mode: PostgresMode, access: Access) -> Finding {
     match mode {
+        PostgresMode::Advisory if access != Access::Full => Finding::warning(
+            status_reasons::POOLER_DETECTED,
+            "detected a connection pooler (such as PgBouncer), behind which sidecars need mode: Row",
+        ),
         PostgresMode::Advisory => Finding::fatal(
             status_reasons::POOLER_DETECTED,
             "detected a connection pooler (such as PgBouncer), which does not support session \
@@ -332,7 +339,7 @@ mod tests {
         is_pooled: bool,
         mode: PostgresMode,
     ) -> Vec<(&'static str, bool)> {
-        collect_findings(server, is_pooled, mode)
+        collect_findings(server, is_pooled, mode, Access::Full)
             .iter()
             .map(|finding| (finding.reason, finding.is_fatal))
             .collect()

@@ -14,7 +14,10 @@ use pawl_e2e::{
 use pawl_fixtures::{cli::EXIT_UNAVAILABLE, wait::wait_for};
 use tokio::time::Instant;
 
-use super::fixture::{declare_lossless, start_sidecar, start_synchronous_pair, wait_for_sessions};
+use super::fixture::{
+    count_advisory_locks, declare_lossless, start_sidecar, start_synchronous_pair,
+    wait_for_sessions,
+};
 use crate::scenarios::{
     on_call::{IDLE_REPAIRS, LOOKS, Terminal, at},
     recordings::RecordedServer as _,
@@ -123,14 +126,21 @@ async fn a_look_works_through_a_pooler() {
     terminal.leave_mark_and_hold("5m");
     let pooler = PgBouncer::start(&server, "transaction", 2);
 
-    let pooled = terminal_of("postgres", &format!("{}?mode=Row", pooler.url()));
-    pooled
-        .assert_changes_nothing(async || server.dump().await)
-        .await;
-    pooled.assert_sees_mark_and_hold();
+    let [row, advisory] =
+        ["?mode=Row", ""].map(|query| terminal_of("postgres", &format!("{}{query}", pooler.url())));
+    for pooled in [&row, &advisory] {
+        pooled
+            .assert_changes_nothing(async || server.dump().await)
+            .await;
+        pooled.assert_sees_mark_and_hold();
+    }
+    advisory
+        .pawl("status")
+        .assert_exit_with(0, "sidecars need mode: Row");
 
-    // No setting has stayed with the pool's sessions.
-    pooled.assert_forgets();
+    // No setting has stayed with the pool's sessions, and no session lock does.
+    advisory.assert_forgets();
+    assert_eq!(count_advisory_locks(&server), 0);
 }
 
 #[tokio::test]
