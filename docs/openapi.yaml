@@ -1085,7 +1085,7 @@ components:
       required: [policy, server, grants, findings]
       properties:
         policy: { $ref: "#/components/schemas/PolicyName" }
-        server: { description: The backend and its addresses., type: string }
+        server: { description: All that selects where the locks are stored., type: string }
         grants: { type: boolean }
         detail: { description: Why no lock is granted., type: string }
         pause:

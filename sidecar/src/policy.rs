@@ -14,6 +14,7 @@ pub use settings::{SettingsError, settings};
 
 mod directory;
 mod inline;
+mod location;
 mod opener;
 mod reader;
 mod reload;

@@ -12,9 +12,10 @@ fn the_status_succeeds_only_while_a_sidecar_grants_locks() {
         .assert_exit_with(EXIT_UNAVAILABLE, "no response from a sidecar");
 
     let _sidecar = fixture.start_listening_sidecar(&[]);
+    let server = "the sidecar's memory, policy default/p";
     assert_eq!(
         fixture.pawl("status").assert_exit(0),
-        "policy p\n  server: the sidecar's memory\n  grants locks: yes\n"
+        format!("policy p\n  server: {server}\n  grants locks: yes\n")
     );
     let status: Value = fixture
         .pawl("status -j --policy p")
@@ -23,7 +24,7 @@ fn the_status_succeeds_only_while_a_sidecar_grants_locks() {
         .unwrap();
     assert_eq!(
         status["policies"],
-        json!([{"policy": "p", "server": "the sidecar's memory", "grants": true, "findings": []}])
+        json!([{"policy": "p", "server": server, "grants": true, "findings": []}])
     );
     fixture
         .pawl("status --policy other")

@@ -96,17 +96,6 @@ impl InlinePolicy {
 /// Describes where the locks are stored. Sidecars exclude each other only if they agree on this.
 impl fmt::Display for InlinePolicy {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        if let Some(backend) = self.settings.backend.spec.selected() {
-            write!(f, "{backend}, ")?;
-        }
-
-        match self.policy.spec.keys.prefix.as_str() {
-            "" => write!(
-                f,
-                "policy {}/{}",
-                self.settings.namespace, self.settings.name
-            ),
-            prefix => write!(f, "keys.prefix {prefix}"),
-        }
+        f.write_str(&self.settings.location)
     }
 }

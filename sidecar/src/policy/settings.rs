@@ -14,6 +14,7 @@ use pawl_lock::{
     slot::{Backoff, SlotConfig},
 };
 
+use super::location::describe_location;
 use crate::engine::{BackendConfig, PolicyOrigin, PolicySettings};
 
 /// The lower bound on the base timeout of a backend call, for policies with a very short ttl.
@@ -78,6 +79,19 @@ pub fn settings(
     let lease_ttl = ttl("spec.lease.ttl", lease.ttl)?;
     let max_ttl = ttl("spec.lease.maxTtl", lease.max_ttl)?;
 
+    let config = BackendConfig {
+        spec: with_resolved_endpoint(backend.clone())?,
+        location_id: location_id(policy),
+        requires_safe_class: *purpose == pawl_crds::Purpose::Correctness
+            && backend.bucket.is_some(),
+        policy: name.clone(),
+        namespace: namespace.clone(),
+        scope,
+        access: pawl_backends::Access::Full,
+        ttl: lease_ttl,
+        max_ttl,
+    };
+
     Ok(PolicySettings {
         slot_config: Arc::new(slot_config(lease, acquire, backend)),
         ttl: lease_ttl,
@@ -95,18 +109,8 @@ pub fn settings(
         max_held: keys.max_held,
         max_waiters: keys.max_waiters,
         requires_token: sidecar.auth == AuthMode::Token,
-        backend: BackendConfig {
-            spec: with_resolved_endpoint(backend.clone())?,
-            location_id: location_id(policy),
-            requires_safe_class: *purpose == pawl_crds::Purpose::Correctness
-                && backend.bucket.is_some(),
-            policy: name.clone(),
-            namespace: namespace.clone(),
-            scope,
-            access: pawl_backends::Access::Full,
-            ttl: lease_ttl,
-            max_ttl,
-        },
+        location: describe_location(&config, &keys.prefix),
+        backend: config,
         origin,
         name,
         namespace,

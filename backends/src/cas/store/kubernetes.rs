@@ -23,7 +23,7 @@ use crate::{
     connection::manager::ConnectionManager,
 };
 pub use budget::RequestBudget;
-pub use config::{ApiAccess, KubernetesConfig};
+pub use config::{ApiAccess, KubernetesConfig, server_from_kubeconfig};
 use errors::ApiOperation;
 use lease::LeaseMapper;
 

@@ -31,7 +31,7 @@ const PROBE_KEY: &str = "pawl";
 pub struct PolicyStatus {
     /// The name of the policy.
     pub name: PolicyName,
-    /// The kind of backend and its addresses, without a password.
+    /// Where the locks are stored, without a password.
     pub server: String,
     /// Why no lock is granted, or `None` if the check has found no reason.
     pub obstacle: Option<String>,
@@ -121,7 +121,7 @@ impl Engine {
 
         PolicyStatus {
             name: policy.name().clone(),
-            server: describe_server(policy),
+            server: policy.settings().location.clone(),
             obstacle,
             pause: Pause::of(&health),
             findings,
@@ -147,13 +147,16 @@ impl Engine {
             health = self.recent_health(policy, |check| check.ended_at >= since) => {
                 health.unwrap_or_default()
             }
-            () = self.clock().sleep(STATUS_TIMEOUT) => BackendHealth::Down {
-                reason: status_reasons::UNREACHABLE,
-                message: format!(
-                    "{} has not responded to the health check within {STATUS_TIMEOUT:?}",
-                    describe_server(policy)
-                ),
-            },
+            () = self.clock().sleep(STATUS_TIMEOUT) => {
+                let settings = policy.settings();
+                let server = settings.backend.spec.selected().map_or_default(|it| it.to_string());
+                BackendHealth::Down {
+                    reason: status_reasons::UNREACHABLE,
+                    message: format!(
+                        "{server} has not responded to the health check within {STATUS_TIMEOUT:?}"
+                    ),
+                }
+            }
         }
     }
 
@@ -228,10 +231,4 @@ impl Engine {
             }
         }
     }
-}
-
-fn describe_server(policy: &Policy) -> String {
-    let settings = policy.settings();
-    let server = settings.backend.spec.selected();
-    server.map_or_default(|server| server.to_string())
 }

@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use kube::config::Kubeconfig;
 use pawl_kit::clock::Clock;
-use pawl_lock::{Namespace, PolicyName};
+use pawl_lock::{Namespace, PolicyName, url::UrlParts};
 
 use super::RequestBudget;
 use crate::{Participant, Scope};
@@ -36,4 +37,18 @@ pub enum ApiAccess {
     Inferred,
     /// From this client configuration.
     Explicit(Box<kube::Config>),
+}
+
+/// Returns the address that [`ApiAccess::Inferred`] finds in the kubeconfig, without its scheme or
+/// a login. Returns `None` if there is none, as in a pod.
+pub fn server_from_kubeconfig() -> Option<String> {
+    let config = Kubeconfig::read().ok()?;
+    let current = config.current_context?;
+    let context = config.contexts.into_iter().find(|it| it.name == current)?;
+    let name = context.context?.cluster;
+    let cluster = config.clusters.into_iter().find(|it| it.name == name)?;
+
+    let url = cluster.cluster?.server?;
+    let UrlParts { server, path, .. } = UrlParts::split(&url);
+    Some(format!("{server}{path}"))
 }
