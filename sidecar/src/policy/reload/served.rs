@@ -15,9 +15,10 @@ use super::LoadedPolicy;
 use crate::engine::{ApplyResult, PolicyFileError};
 
 /// Tells the user of a sidecar without an operator how to move a policy safely.
-const STANDALONE_HINT: &str = "to move it without an operator, remove the policy file on every \
+const STANDALONE_HINT: &str = "to move it without an operator, suspend the jobs that are done and \
+    could run again, because their marks stay behind; then remove the policy file on every \
     machine, wait until no sidecar lists the policy in /status, wait for the largest lease.maxTtl \
-    that it has had, and then write the new file";
+    that it has had, and only then write the new file (see docs/move-a-policy.md)";
 
 /// The version of each policy that the engine last accepted.
 #[derive(Debug, Default)]
