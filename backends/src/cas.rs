@@ -39,7 +39,7 @@ use pawl_lock::{
 };
 use tokio::time::{sleep, timeout};
 
-use super::{Participant, sink::EventSubscription};
+use super::{Participant, sink::EventSubscription, sweep_failures::SweepFailures};
 use floor::UnverifiedResponse;
 use local::{DecisionContext, LocalState, OverdueClaim, RecordSnapshot, UpdateDecision};
 use server_clock::ServerClock;
@@ -83,6 +83,7 @@ pub struct CasBackend<S> {
     /// When to check whether a sweep is due, or `None` before the first check. The mutex is held
     /// during a sweep. The time survives [`Backend::disconnect`].
     next_sweep: tokio::sync::Mutex<Option<tokio::time::Instant>>,
+    sweep_failures: SweepFailures,
 }
 
 impl<S: Store> CasBackend<S> {
@@ -95,6 +96,7 @@ impl<S: Store> CasBackend<S> {
             participant,
             beat_mutexes: Mutex::default(),
             next_sweep: tokio::sync::Mutex::default(),
+            sweep_failures: SweepFailures::default(),
         }
     }
 
@@ -529,7 +531,7 @@ impl<S: Store> Backend for CasBackend<S> {
     }
 
     async fn check(&self) -> Result<Vec<Finding>, BackendError> {
-        self.store.check().await
+        self.sweep_failures.add_to(self.store.check()).await
     }
 
     fn set_ttls(&self, ttl: Ttl, max_ttl: Ttl) {
@@ -537,7 +539,7 @@ impl<S: Store> Backend for CasBackend<S> {
     }
 
     fn disconnect(&self) -> bool {
-        let is_sweeping = self.next_sweep.try_lock().is_err();
+        let is_sweeping = self.next_sweep.try_lock().is_err() || self.sweep_failures.count() > 0;
         let is_idle = !S::IS_LOCAL && !is_sweeping && !self.local.has_work();
 
         if is_idle {

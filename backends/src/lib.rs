@@ -33,3 +33,4 @@ pub mod redis;
 pub mod redlock;
 mod scope;
 mod sink;
+mod sweep_failures;

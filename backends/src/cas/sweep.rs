@@ -28,6 +28,7 @@ use super::{
     CasBackend,
     local::RecordSnapshot,
     store::{ConditionalWrite, RecordName, Store, StoredRecord, WriteResult},
+    unreadable_record_error,
 };
 
 /// How long a heartbeat's record is kept beyond twice its ttl. This allows for errors in the
@@ -44,6 +45,8 @@ const MARK_GRACE_MS: i64 = 60_000;
 const SAVE_INTERVAL: Duration = Duration::from_millis(500);
 /// How often a write of the progress is tried.
 const MAX_SAVE_TRIES: u32 = 3;
+/// The longest delay before a failed sweep is retried, in shortest intervals between two sweeps.
+const MAX_BACKOFF_INTERVALS: u32 = 5;
 /// The timeout of one step of a sweep, such as deleting the unused records of one page.
 const STEP_TIMEOUT: Duration = Duration::from_mins(2);
 /// The maximum number of records whose claims one sweep observes.
@@ -88,19 +91,20 @@ impl<S: Store> CasBackend<S> {
 
             // Holding the mutex tells `disconnect` that a sweep is in progress.
             let mut next_check = self.next_sweep.lock().await;
-            let due_in = self.sweep_if_due().await.unwrap_or_else(|error| {
-                tracing::debug!(%error, "failed to sweep unused records; will retry");
-                Duration::ZERO
-            });
+            let result = self.sweep_if_due().await;
+            self.sweep_failures.record(result.as_ref().err());
 
             let min_interval = SweepRecord::min_interval(self.store.unused_after());
+            let backoff = min_interval * self.sweep_failures.count().min(MAX_BACKOFF_INTERVALS);
+            let due_in = result.unwrap_or(backoff);
             let jitter_percent = u32::try_from((self.local.random)() % 50).unwrap_or(0);
             let delay = due_in.max(min_interval) + min_interval * jitter_percent / 100;
             *next_check = Some(tokio::time::Instant::now() + delay);
         }
     }
 
-    /// Starts or continues a sweep if that is due. Returns the time until the next one.
+    /// Starts or continues a sweep if that is due, or if this process's last one has failed.
+    /// Returns the time until the next one.
     async fn sweep_if_due(&self) -> Result<Duration, BackendError> {
         let unused_after = self.store.unused_after();
         if !with_timeout(self.store.may_delete()).await? {
@@ -112,18 +116,16 @@ impl<S: Store> CasBackend<S> {
             ..Sweep::default()
         };
         if let Some(stored) = &sweep.stored {
-            // If the sweep record cannot be parsed, leave it alone and do not sweep.
-            let Ok(record) = SweepRecord::parse(&stored.value) else {
-                return Ok(unused_after);
-            };
-            sweep.record = record;
+            sweep.record = SweepRecord::parse(&stored.value).map_err(|error| {
+                unreadable_record_error(&self.store.location(&RecordName::Sweep), &error)
+            })?;
         }
         let due_in = |sweep: &Sweep| {
             let wall_ms = self.store.wall_clock_ms();
             sweep.record.due_in(wall_ms, unused_after)
         };
 
-        if due_in(&sweep).is_zero() {
+        if due_in(&sweep).is_zero() || self.sweep_failures.count() > 0 {
             sweep.record.start();
             // Only the process that wins this write sweeps.
             if with_timeout(self.save_progress(&mut sweep)).await? {

@@ -44,6 +44,7 @@ mod plan;
 mod scenarios;
 mod sidecar;
 mod standbys;
+mod sweep_failures;
 mod sweeps;
 mod world;
 

@@ -87,6 +87,8 @@ pub(super) struct World {
     pub(super) is_faulty: AtomicBool,
     /// Whether the watches report nothing, without failing.
     pub(super) loses_all_events: AtomicBool,
+    /// Whether every listing fails, while all other requests work.
+    pub(super) fails_lists: AtomicBool,
     pub(super) queue_write_interval: Mutex<Duration>,
     /// The first violation that the store or a sidecar has reported.
     violation: Mutex<Option<String>>,
@@ -144,6 +146,7 @@ impl World {
             flaw,
             is_faulty: AtomicBool::new(false),
             loses_all_events: AtomicBool::new(false),
+            fails_lists: AtomicBool::new(false),
             queue_write_interval: Mutex::new(plan.queue_write_interval),
             violation: Mutex::default(),
             requests: Mutex::default(),

@@ -51,6 +51,8 @@ pub const CLOCK_IMPLAUSIBLE: &str = "ClockImplausible";
 pub const HINTS_FORBIDDEN: &str = "HintsForbidden";
 /// The records of unused keys cannot be deleted.
 pub const SWEEP_FORBIDDEN: &str = "SweepForbidden";
+/// The deletion of unused records keeps failing, although the server responds.
+pub const SWEEP_FAILS: &str = "SweepFails";
 /// A crash of the server's machine can lose locks.
 pub const DURABILITY_OFF: &str = "DurabilityOff";
 /// A failover can lose locks, because no standby confirms them.

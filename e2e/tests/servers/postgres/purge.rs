@@ -1,6 +1,6 @@
 //! Tests of when the row of an unused key is deleted, and of the floor that then covers its token.
 
-use std::time::Duration;
+use std::{cell::Cell, time::Duration};
 
 use futures::{StreamExt as _, stream};
 use pawl_backends::postgres::{PostgresMode, SchemaName, schema_sql};
@@ -15,8 +15,8 @@ use pawl_lock::{backend::ReleaseRequest, lease::LockMode};
 use tokio::time::Instant;
 
 use super::fixture::{
-    AGE_FREE_KEYS, TRY_LOCK, acquire_sql, config_at, open_backend, run_during_transaction,
-    spawn_backend_at,
+    AGE_FREE_KEYS, TRY_LOCK, acquire_sql, config_at, finding, open_backend, run_during_transaction,
+    spawn_backend_at, start_server_with_schema,
 };
 
 const HOUR: Duration = Duration::from_hours(1);
@@ -263,6 +263,44 @@ fn a_second_failover_may_lose_65_000_grants_of_a_key() {
     shifted.recover();
 
     assert!(shifted.use_key() > lost);
+}
+
+#[tokio::test]
+async fn a_purge_that_keeps_failing_is_a_finding_until_one_succeeds() {
+    let server = start_server_with_schema();
+    let sidecar = spawn_backend_at(&server, PostgresMode::Advisory);
+    assert_eq!(finding(&sidecar, "SweepFails").await, None);
+
+    // A higher maximum ttl starts the next purge at once.
+    let max_ttl = Cell::new(HOUR / 2);
+    let purge = || {
+        max_ttl.update(|it| it + Duration::from_secs(1));
+        sidecar.backend.set_ttls(ttl(LONG_TTL), ttl(max_ttl.get()));
+    };
+
+    server.sql("ALTER FUNCTION pawl.purge_keys RENAME TO hidden");
+    purge();
+    wait_for("the first failure")
+        .until(async || server.log().contains("purge_keys"))
+        .await;
+    assert_eq!(finding(&sidecar, "SweepFails").await, None);
+
+    let warning = wait_for("the finding")
+        .until_ok(async || {
+            purge();
+            finding(&sidecar, "SweepFails").await.ok_or(())
+        })
+        .await;
+    assert!(!warning.is_fatal, "{warning:?}");
+    assert!(warning.message.contains("purge_keys"), "{warning:?}");
+    assert!(!sidecar.backend.disconnect());
+
+    server.sql("ALTER FUNCTION pawl.hidden RENAME TO purge_keys");
+    purge();
+    wait_for("the finding to end")
+        .until(async || finding(&sidecar, "SweepFails").await.is_none())
+        .await;
+    assert!(sidecar.backend.disconnect());
 }
 
 mod alone {
