@@ -3,6 +3,7 @@
 //! Label cardinality is bounded: `policy` by the number of policies, and the other labels by fixed
 //! lists. Keys, owners and leases are never used as labels. A policy's series are created when its
 //! backend is opened and removed when it is closed, so editing policies does not accumulate series.
+//! A moving policy soon has no backend, and so counts its refusals in a series of its own.
 //!
 //! `docs/metrics.md` explains each metric.
 
@@ -46,8 +47,10 @@ pub struct Metrics {
     request_seconds: HistogramVec,
     errors: IntCounterVec,
     recovering: IntGaugeVec,
+    findings: IntGaugeVec,
     generation: IntGaugeVec,
     reloads: IntCounterVec,
+    refused_files: IntGauge,
 }
 
 impl Metrics {
@@ -141,6 +144,12 @@ impl Metrics {
                 "1 while grants are paused because the backend may have lost locks, otherwise 0",
                 policy_labels,
             )?,
+            findings: gauge_vec(
+                registry,
+                "pawl_backend_finding",
+                "1 for each reason that the last health check of the backend has found",
+                &["policy", "backend", "reason"],
+            )?,
             generation: gauge_vec(
                 registry,
                 "pawl_policy_generation",
@@ -148,6 +157,13 @@ impl Metrics {
                 &["policy"],
             )?,
             reloads: register_reloads(registry)?,
+            refused_files: gauge_vec(
+                registry,
+                "pawl_policy_files_refused",
+                "Number of policy files whose current content is not served, except for moves",
+                &[],
+            )?
+            .with_label_values::<&str>(&[]),
         })
     }
 
@@ -162,6 +178,24 @@ impl Metrics {
         self.reloads.with_label_values(&[result]).inc();
     }
 
+    /// Sets the number of policy files that are refused.
+    pub fn set_refused_files(&self, count: usize) {
+        self.refused_files
+            .set(i64::try_from(count).unwrap_or(i64::MAX));
+    }
+
+    /// Returns the counter of the acquires that a moving policy has refused. The first call creates
+    /// its series.
+    pub fn moving_refusals(&self, policy: &str) -> IntCounter {
+        self.acquires.with_label_values(&moving_labels(policy))
+    }
+
+    /// Removes that series, because the move is over.
+    pub fn remove_moving_refusals(&self, policy: &str) {
+        // This fails only if the series does not exist.
+        let _ = self.acquires.remove_label_values(&moving_labels(policy));
+    }
+
     /// Sets the generation of a policy that is being served.
     pub fn set_generation(&self, policy: &str, generation: i64) {
         self.generation.with_label_values(&[policy]).set(generation);
@@ -172,6 +206,10 @@ impl Metrics {
         // This fails only if the generation was never set.
         let _ = self.generation.remove_label_values(&[policy]);
     }
+}
+
+const fn moving_labels(policy: &str) -> [&str; 3] {
+    [policy, "none", "moving"]
 }
 
 fn register_reloads(registry: &Registry) -> prometheus::Result<IntCounterVec> {

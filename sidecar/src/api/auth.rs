@@ -14,16 +14,15 @@ impl ApiState {
         name: &str,
         authorization: Option<&[u8]>,
     ) -> Result<Rc<Policy>, ApiError> {
-        let policy = match &self.dev_policies {
-            Some(policies) => policies.find(&self.engine, name)?,
-            None if matches!(
-                verb,
-                ApiVerb::Inspect | ApiVerb::Overview | ApiVerb::Break | ApiVerb::Status
-            ) =>
-            {
+        let policy = match (&self.dev_policies, verb) {
+            (Some(policies), _) => policies.find(&self.engine, name)?,
+            (None, ApiVerb::Inspect | ApiVerb::Overview | ApiVerb::Break | ApiVerb::Status) => {
                 self.engine.find_policy_of_leases(name)?
             }
-            None => self.engine.find_policy(name)?,
+            (None, ApiVerb::Acquire | ApiVerb::AcquireMultiple | ApiVerb::Once) => {
+                self.engine.find_policy_to_acquire(name)?
+            }
+            (None, _) => self.engine.find_policy(name)?,
         };
         if policy.requires_token() {
             self.check_token(authorization)?;

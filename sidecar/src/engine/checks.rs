@@ -77,10 +77,15 @@ async fn run_check(engine: &Engine, backend: &Rc<PolicyBackend>) -> bool {
     });
     let is_healthy = health.is_ready() == Some(true);
 
-    backend
-        .shared
-        .metrics
-        .set_recovering(health.recovers_at().is_some());
+    let metrics = &backend.shared.metrics;
+    metrics.set_recovering(health.recovers_at().is_some());
+    // A replaced backend may have a login that has been revoked on purpose.
+    if !backend.is_replaced() {
+        metrics.set_findings(match &health {
+            BackendHealth::Down { reason, .. } => [*reason].into(),
+            health => finding_reasons(health).collect(),
+        });
+    }
 
     let had_hints = backend.health.borrow().delivers_hints;
     if update_health(backend, health, clock.now()) {

@@ -1,7 +1,8 @@
 //! The metrics of one policy on one backend.
 
 use std::{
-    cell::{Cell, OnceCell},
+    cell::{Cell, OnceCell, RefCell},
+    collections::BTreeSet,
     time::Duration,
 };
 
@@ -89,6 +90,8 @@ pub struct PolicyMetrics {
     oldest_waiter_seconds: Gauge,
     renewals_extended: IntCounter,
     recovering: IntGauge,
+    /// The reasons that have a series in `pawl_backend_finding`.
+    findings: RefCell<BTreeSet<&'static str>>,
     /// Once set, no series is looked up by its labels, because that would create it again.
     is_closed: Cell<bool>,
     /// The number of active leases. A multi-key lease counts once for each key.
@@ -133,6 +136,7 @@ impl PolicyMetrics {
                 .renewals
                 .with_label_values(&[policy, backend, "extended"]),
             recovering: metrics.recovering.with_label_values(&labels),
+            findings: RefCell::default(),
             held: metrics.held.with_label_values(&labels),
             waiters: metrics.waiters.with_label_values(&labels),
             losses,
@@ -202,6 +206,24 @@ impl PolicyMetrics {
         self.recovering.set(i64::from(is_recovering));
     }
 
+    /// Exports these reasons of findings, and removes the series of all others.
+    pub fn set_findings(&self, reasons: BTreeSet<&'static str>) {
+        if self.is_closed.get() {
+            return;
+        }
+
+        let family = &self.metrics.findings;
+        let labels = |reason: &'static str| [self.policy.as_str(), self.backend, reason];
+        for reason in self.findings.take().difference(&reasons) {
+            // This fails only if the series does not exist.
+            let _ = family.remove_label_values(&labels(reason));
+        }
+        for reason in &reasons {
+            family.with_label_values(&labels(reason)).set(1);
+        }
+        self.findings.replace(reasons);
+    }
+
     /// Records the duration of a backend call and, if it failed, counts the error.
     pub fn record_backend_call(
         &self,
@@ -254,6 +276,7 @@ impl PolicyMetrics {
 
     /// Removes the policy's series. Anything that is recorded afterwards is not exported.
     pub fn close(&self) {
+        self.set_findings(BTreeSet::new());
         self.is_closed.set(true);
 
         let metrics = &self.metrics;

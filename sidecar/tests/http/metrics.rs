@@ -56,25 +56,74 @@ fn summarize_metrics(text: &str) -> String {
     summary.replace(" \n", "\n")
 }
 
+fn scrape(sidecar: &TestSidecar) -> String {
+    let mut admin = RawConnection::connect(sidecar.admin);
+    admin.call("GET", "/metrics", "").body
+}
+
+fn wait_for_series(sidecar: &TestSidecar, series: &str) {
+    wait_until(series, || scrape(sidecar).lines().any(|it| it == series));
+}
+
 #[test]
 fn golden_metrics() {
     let sidecar = TestSidecar::start_with(&[("p", DEFAULT_POLICY)], |command| {
         let path = policy_dir_argument(command).join("away.yaml");
         std::fs::write(path, UNREACHABLE_POLICY).unwrap();
     });
-    let scrape = || {
-        let mut admin = RawConnection::connect(sidecar.admin);
-        admin.call("GET", "/metrics", "").body
-    };
 
     // A histogram appears with its first observation.
     let grant = sidecar.acquire("p/k", "");
     let lease = format!("/v1/leases/{}", grant["leaseId"].as_str().unwrap());
     sidecar.call("DELETE", &lease, "");
 
-    wait_until("a backend call has failed", || {
-        scrape().contains("pawl_backend_errors_total{")
+    wait_until("a health check has failed", || {
+        scrape(&sidecar).contains("pawl_backend_finding{")
     });
 
-    assert_golden("metrics.txt", &summarize_metrics(&scrape()));
+    assert_golden("metrics.txt", &summarize_metrics(&scrape(&sidecar)));
+}
+
+#[test]
+fn the_refusals_of_a_moving_policy_are_counted_until_the_move_is_over() {
+    let sidecar = TestSidecar::start();
+    let moving = |count: u32| {
+        format!(r#"pawl_lock_acquires_total{{backend="none",policy="p",result="moving"}} {count}"#)
+    };
+    let directory = sidecar.temp_dir.path().join("policies");
+    let [policy, withdrawal] = ["p.yaml", "p.withdrawn.yaml"].map(|file| directory.join(file));
+    let document = std::fs::read(&policy).unwrap();
+    assert!(!scrape(&sidecar).contains("moving"));
+
+    let text = "apiVersion: pawl.dev/v1alpha1\nkind: Withdrawal\nmetadata: {name: p}\n";
+    std::fs::write(&withdrawal, text).unwrap();
+    std::fs::remove_file(&policy).unwrap();
+    wait_for_series(&sidecar, &moving(0));
+
+    for (method, path, body) in [
+        ("POST", "/v1/locks/p/k", ""),
+        ("POST", "/v1/locks/-", r#"{"keys": ["a", "b"]}"#),
+        ("POST", "/v1/once/p/k", ""),
+        ("GET", "/v1/once/p/k", ""),
+    ] {
+        assert_eq!(sidecar.call(method, path, body).status, 503);
+    }
+    wait_for_series(&sidecar, &moving(3));
+    wait_for_series(&sidecar, "pawl_policy_files_refused 0");
+
+    std::fs::write(&policy, document).unwrap();
+    std::fs::remove_file(&withdrawal).unwrap();
+    wait_until("the move is over", || !scrape(&sidecar).contains("moving"));
+}
+
+#[test]
+fn a_refused_file_is_exported_until_it_is_corrected() {
+    let sidecar = TestSidecar::start();
+    let path = sidecar.temp_dir.path().join("policies/p.yaml");
+    let document = std::fs::read(&path).unwrap();
+
+    std::fs::write(&path, "{").unwrap();
+    wait_for_series(&sidecar, "pawl_policy_files_refused 1");
+    std::fs::write(&path, document).unwrap();
+    wait_for_series(&sidecar, "pawl_policy_files_refused 0");
 }

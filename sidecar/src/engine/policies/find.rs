@@ -2,6 +2,7 @@
 
 use std::rc::Rc;
 
+use pawl_crds::conditions::reasons;
 use pawl_lock::PolicyName;
 
 use crate::engine::{Engine, EngineError, Policy};
@@ -26,6 +27,23 @@ impl Engine {
                 name => policies.get(name),
             };
             found.cloned().ok_or(error)
+        })
+    }
+
+    /// Like [`Self::find_policy`], for an acquire. It counts the refusals of a moving policy.
+    ///
+    /// # Errors
+    /// Returns the errors of [`Self::find_policy`].
+    pub fn find_policy_to_acquire(&self, name: &str) -> Result<Rc<Policy>, EngineError> {
+        self.find_policy(name).inspect_err(|error| {
+            if let EngineError::PolicyRefused {
+                policy,
+                reason: reasons::HELD_BACK,
+                ..
+            } = error
+            {
+                self.inner.metrics.moving_refusals(policy.as_str()).inc();
+            }
         })
     }
 

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use pawl_lock::backend::{CallOutcome, ErrorCategory, Finding, status_reasons};
 
-use super::harness::{Harness, ScriptedResponse, poll_once, run_tasks, wait_secs, with_harness};
+use super::harness::{
+    Harness, ScriptedResponse, poll_once, run_tasks, settings, wait_secs, with_harness,
+};
 use crate::{
     engine::{AcquireOptions, EngineError},
     metrics::BackendOperation,
@@ -267,5 +269,79 @@ fn the_status_reports_a_refused_acquire_that_the_check_does_not_find() {
         // Nobody may send another acquire to a sidecar whose status fails.
         harness.jump_clock(Duration::from_mins(1));
         assert_eq!(obstacle().await, None);
+    });
+}
+
+/// Returns the reasons that `pawl_backend_finding` has.
+fn exported_findings(harness: &Harness) -> Vec<String> {
+    let lines = harness.metric_lines("pawl_backend_finding");
+    let reason = |line: &String| {
+        let prefix = r#"pawl_backend_finding{backend="memory",policy="p",reason=""#;
+        let reason = line.strip_prefix(prefix)?.strip_suffix(r#""} 1"#)?;
+        Some(reason.to_owned())
+    };
+    lines.iter().map(|line| reason(line).expect(line)).collect()
+}
+
+/// Makes the checks find warnings with these reasons.
+fn set_warnings(harness: &Harness, reasons: &[&'static str]) {
+    let findings = reasons.iter().map(|reason| Finding::warning(reason, ""));
+    *harness.script.findings.lock().unwrap() = findings.collect();
+}
+
+#[test]
+fn the_findings_of_the_last_check_are_exported() {
+    with_harness(SPEC, async |harness| {
+        assert!(exported_findings(&harness).is_empty());
+
+        set_warnings(&harness, &["NodesDown", "NodesDown", "ReconnectFails"]);
+        seconds_until_next_check(&harness).await;
+        assert_eq!(exported_findings(&harness), ["NodesDown", "ReconnectFails"]);
+
+        set_warnings(&harness, &["ReconnectFails"]);
+        seconds_until_next_check(&harness).await;
+        assert_eq!(exported_findings(&harness), ["ReconnectFails"]);
+
+        harness.script.set(BackendOperation::Check, FAILURE);
+        seconds_until_next_check(&harness).await;
+        assert_eq!(exported_findings(&harness), ["Unreachable"]);
+
+        harness.apply_policies(Vec::new());
+        harness.advance_secs(1).await;
+        assert!(exported_findings(&harness).is_empty());
+    });
+}
+
+/// The alert for lasting findings relies on this time.
+#[test]
+fn the_findings_of_an_idle_policy_are_at_most_11_minutes_old() {
+    with_harness(SPEC, async |harness| {
+        for reasons in [&["NodesDown"][..], &[], &["LosslessUnsafe"]] {
+            set_warnings(&harness, reasons);
+            for _ in 0..66 {
+                harness.jump_clock(Duration::from_secs(10));
+                run_tasks().await;
+            }
+            assert_eq!(exported_findings(&harness), reasons);
+        }
+    });
+}
+
+/// Its lease may keep it open for weeks, with a login that has been revoked on purpose.
+#[test]
+fn a_replaced_backend_exports_no_findings() {
+    let spec = "{backend: {redis: {url: 'redis://cache'}}, lease: {idle: 1h}}";
+    with_harness(spec, async |harness| {
+        harness.grant("leader");
+        harness.advance_secs(10).await;
+        harness.apply_policies(vec![settings("p", &spec.replace("//", "//app@"))]);
+        harness.advance_secs(1).await;
+
+        // The old backend's check is the next one.
+        set_warnings(&harness, &["ReconnectFails"]);
+        seconds_until_next_check(&harness).await;
+        assert!(exported_findings(&harness).is_empty());
+        seconds_until_next_check(&harness).await;
+        assert_eq!(exported_findings(&harness), ["ReconnectFails"]);
     });
 }
