@@ -5,7 +5,7 @@ use std::fmt::Display;
 use serde::{Deserialize, Deserializer, de::DeserializeOwned, de::Error as _};
 use serde_json::Value;
 
-use crate::{error::CliError, print_stdout, sidecar::SidecarOptions, text::printable};
+use crate::{error::CliError, print_stdout, sidecar::SidecarOptions};
 
 /// The options that `who`, `list` and `status` share.
 #[derive(Debug, clap::Args)]
@@ -45,19 +45,4 @@ impl<'de, T: DeserializeOwned> Deserialize<'de> for WithJson<T> {
         let body = T::deserialize(&json).map_err(D::Error::custom)?;
         Ok(Self { body, json })
     }
-}
-
-/// Says how long a recovery pause still lasts, given an object with its `retryAfterMs`.
-pub(crate) fn describe_pause(pause: &Value) -> String {
-    let pause = pawl_api::RecoveryPause::deserialize(pause);
-    pause.map_or_default(crate::describe::describe_pause)
-}
-
-pub(crate) fn array_items(list: &Value) -> impl Iterator<Item = &Value> {
-    list.as_array().into_iter().flatten()
-}
-
-/// Formats a JSON value, without quotes if it is a string.
-pub(crate) fn plain_text(value: &Value) -> String {
-    value.as_str().map_or_else(|| value.to_string(), printable)
 }

@@ -1,12 +1,14 @@
 //! `pawl status`, which says whether locks are granted, and if not, why and until when.
 
-use serde_json::Value;
+use pawl_api::{PolicyStatus, RecoveryPause, Status};
 
 use crate::{
+    describe::describe_pause,
     error::{CliError, EXIT_UNAVAILABLE},
     print_stdout,
-    show::{ShowOptions, array_items, describe_pause, plain_text},
+    show::{ShowOptions, WithJson},
     sidecar::{RESPONSE_TIMEOUT, SidecarClient},
+    text::printable,
 };
 
 /// The reason of the finding that lists what a private sidecar cannot find out by reading.
@@ -32,32 +34,26 @@ pub(crate) fn status(options: &StatusOptions) -> Result<u8, CliError> {
     };
 
     // The caller wants the present state, so nothing is retried.
-    let status = sidecar.get(&path, RESPONSE_TIMEOUT)?;
+    let WithJson::<Status<'_>> { body: status, json } = sidecar.get(&path, RESPONSE_TIMEOUT)?;
     if options.json {
-        print_stdout(&status)?;
+        print_stdout(&json)?;
     } else {
         sidecar.report_location();
-        options.show.print(&status, format_status(&status))?;
+        options.show.print(&json, format_status(&status))?;
     }
 
-    Ok(if status["grants"] == true {
-        0
-    } else {
-        EXIT_UNAVAILABLE
-    })
+    Ok(if status.grants { 0 } else { EXIT_UNAVAILABLE })
 }
 
-fn format_status(status: &Value) -> String {
-    let mut sections: Vec<String> = array_items(&status["policies"])
-        .map(format_policy)
-        .collect();
-    sections.extend(array_items(&status["refusedFiles"]).map(|refused| {
+fn format_status(status: &Status<'_>) -> String {
+    let mut sections: Vec<String> = status.policies.iter().map(format_policy).collect();
+    sections.extend(status.refused_files.iter().map(|refused| {
         let [file, reason, message] =
-            ["file", "reason", "message"].map(|field| plain_text(&refused[field]));
+            [&refused.file, &refused.reason, &refused.message].map(|text| printable(text));
         format!("the policy in {file} is not served ({reason}): {message}")
     }));
 
-    if let Some(count @ 1..) = status["hiddenPolicies"].as_u64() {
+    if let count @ 1.. = status.hidden_policies {
         sections.push(format!(
             "policies not checked because they require a valid --token-file (PAWL_TOKEN_FILE): \
              {count}"
@@ -68,36 +64,38 @@ fn format_status(status: &Value) -> String {
     sections.join("\n\n")
 }
 
-fn format_policy(policy: &Value) -> String {
-    let findings = || array_items(&policy["findings"]);
-    let is_partial = findings().any(|finding| finding["reason"] == NOT_CHECKED);
-    let verdict = match (policy["grants"] == true, is_partial) {
+fn format_policy(policy: &PolicyStatus<'_>) -> String {
+    let findings = || policy.findings.iter();
+    let is_partial = findings().any(|finding| finding.reason == NOT_CHECKED);
+    let verdict = match (policy.grants, is_partial) {
         (true, false) => "yes",
         (true, true) => "yes, as far as reading can tell",
         (false, _) => "no",
     };
 
-    let [name, server] = ["policy", "server"].map(|field| plain_text(&policy[field]));
     let mut lines = vec![
-        format!("policy {name}"),
-        format!("server: {server}"),
+        format!("policy {}", printable(&policy.policy)),
+        format!("server: {}", printable(&policy.server)),
         format!("grants locks: {verdict}"),
     ];
-    if let Some(pause) = policy.get("pause") {
-        let until = plain_text(&pause["until"]);
-        lines.push(format!("pause: {} ({until})", describe_pause(pause)));
+    if let Some(pause) = policy.pause {
+        let remaining = describe_pause(RecoveryPause {
+            retry_after_ms: pause.retry_after_ms,
+            pending: pause.pending,
+        });
+        lines.push(format!("pause: {remaining} ({})", pause.until));
     }
 
     // Otherwise the detail only repeats those findings.
-    let is_explained = findings().any(|finding| finding["isFatal"] == true);
-    if let Some(detail) = policy.get("detail").filter(|_| !is_explained) {
-        lines.push(format!("error: {}", plain_text(detail)));
+    let is_explained = findings().any(|finding| finding.is_fatal);
+    if let Some(detail) = policy.detail.as_ref().filter(|_| !is_explained) {
+        lines.push(format!("error: {}", printable(detail)));
     }
     lines.extend(findings().map(|finding| {
-        let [reason, message] = ["reason", "message"].map(|field| plain_text(&finding[field]));
+        let (reason, message) = (printable(&finding.reason), printable(&finding.message));
         match reason.as_str() {
             NOT_CHECKED => format!("not checked: {message}"),
-            _ if finding["isFatal"] == true => format!("error ({reason}): {message}"),
+            _ if finding.is_fatal => format!("error ({reason}): {message}"),
             _ => format!("warning ({reason}): {message}"),
         }
     }));

@@ -15,11 +15,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
-use crate::{
-    duration,
-    error::CliError,
-    show::{array_items, plain_text},
-};
+use crate::{duration, error::CliError, text::printable};
 
 const SIDECAR_CONTAINER: &str = "pawl-sidecar";
 const POLICIES_ANNOTATION: &str = "pawl.dev/policies";
@@ -137,8 +133,8 @@ impl ClusterOptions {
 impl PodList {
     /// Adds a pod, given as its API object, to the list that it belongs to, if any.
     fn add(&mut self, pod: &Value) {
-        let [namespace, name] =
-            ["namespace", "name"].map(|field| plain_text(&pod["metadata"][field]));
+        let [namespace, name] = ["namespace", "name"]
+            .map(|field| pod["metadata"][field].as_str().map_or_default(printable));
 
         if find_sidecar(&pod["spec"], ["initContainers", "containers"]).is_none() {
             let has_ended = matches!(
@@ -199,6 +195,10 @@ fn find_sidecar<'a>(parent: &'a Value, lists: [&str; 2]) -> Option<&'a Value> {
         .into_iter()
         .flat_map(|list| array_items(&parent[list]))
         .find(|container| container["name"] == SIDECAR_CONTAINER)
+}
+
+fn array_items(list: &Value) -> impl Iterator<Item = &Value> {
+    list.as_array().into_iter().flatten()
 }
 
 fn flag(name: &str, value: Option<&String>) -> Option<String> {

@@ -21,6 +21,7 @@ pub use self::{
     overview::{ListedHold, ListedLease, ListedWaiter, Overview, OverviewList},
     problem::Problem,
     run::{Forgotten, RunState, Success},
+    status::{Finding, PolicyStatus, RefusedFile, Status, StatusPause},
     timestamp::Timestamp,
 };
 
@@ -29,6 +30,7 @@ mod lease;
 mod overview;
 mod problem;
 mod run;
+mod status;
 mod timestamp;
 
 /// The value of a member that is a string.

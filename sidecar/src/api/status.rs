@@ -3,10 +3,10 @@
 use std::rc::Rc;
 
 use futures::future::join_all;
-use pawl_kit::{admin::StatusSource as _, clock::Clock};
-use serde_json::{Value, json};
+use pawl_api::{Finding, RefusedFile, Status, StatusPause};
+use pawl_kit::clock::Clock;
 
-use super::{ApiState, response::Response, step::NextStep, view::millis};
+use super::{ApiState, response::Response, step::NextStep, view};
 use crate::engine::{Engine, Policy, PolicyStatus};
 
 /// `GET /v1/status/{policy}`: returns the status of one policy, in the same format as that of all.
@@ -22,11 +22,14 @@ pub(super) fn of_all(api: &ApiState, authorization: Option<&[u8]>) -> NextStep {
         policies.partition(|policy| has_token || !policy.requires_token());
 
     // A refused edit is only a finding, because the policy's previous version still grants locks.
-    let board = api.engine.status_board().status();
-    let faults = board["faults"].as_array().into_iter().flatten();
+    let faults = api.engine.status_board().faults().into_iter();
     let refused_files = faults
-        .filter(|fault| fault["policy"].is_null())
-        .map(|it| json!({"file": it["file"], "reason": it["reason"], "message": it["message"]}));
+        .filter(|fault| fault.policy.is_none())
+        .map(|fault| RefusedFile {
+            file: fault.file.into(),
+            message: fault.message.into(),
+            reason: fault.reason.into(),
+        });
 
     respond(
         api.engine.clone(),
@@ -40,7 +43,7 @@ fn respond(
     engine: Engine,
     policies: Vec<Rc<Policy>>,
     hidden_count: usize,
-    refused_files: Vec<Value>,
+    refused_files: Vec<RefusedFile<'static>>,
 ) -> NextStep {
     NextStep::Cancellable(Box::pin(async move {
         let statuses = join_all(policies.iter().map(|it| engine.policy_status(it))).await;
@@ -50,42 +53,35 @@ fn respond(
             && statuses.iter().all(|status| status.obstacle.is_none())
             && hidden_count == 0
             && refused_files.is_empty();
-        let policies = statuses.iter().map(|it| status_json(it, engine.clock()));
+        let policies = statuses.iter().map(|it| describe(it, engine.clock()));
 
-        let body = json!({
-            "grants": grants,
-            "policies": Value::from_iter(policies),
-            "hiddenPolicies": hidden_count,
-            "refusedFiles": refused_files,
-        });
-        Ok(Response::json(body.to_string().into_bytes()))
+        Ok(Response::json(view::to_json(&Status {
+            grants,
+            hidden_policies: hidden_count,
+            policies: policies.collect(),
+            refused_files,
+        })))
     }))
 }
 
-fn status_json(status: &PolicyStatus, clock: &Clock) -> Value {
-    let findings = status.findings.iter().map(|finding| {
-        json!({
-            "reason": finding.reason,
-            "isFatal": finding.is_fatal || finding.fails_acquires,
-            "message": finding.message,
-        })
+fn describe<'a>(status: &'a PolicyStatus, clock: &Clock) -> pawl_api::PolicyStatus<'a> {
+    let findings = status.findings.iter().map(|finding| Finding {
+        is_fatal: finding.is_fatal || finding.fails_acquires,
+        message: finding.message.as_str().into(),
+        reason: finding.reason.into(),
     });
-    let mut json = json!({
-        "policy": status.name.as_str(),
-        "server": status.server,
-        "grants": status.obstacle.is_none(),
-        "findings": Value::from_iter(findings),
+    let pause = status.pause.map(|pause| StatusPause {
+        pending: pause.is_pending,
+        retry_after_ms: view::millis(pause.until.saturating_since(clock.now())),
+        until: view::timestamp(clock.wall_at(pause.until)),
     });
 
-    if let Some(obstacle) = &status.obstacle {
-        json["detail"] = obstacle.as_str().into();
+    pawl_api::PolicyStatus {
+        detail: status.obstacle.as_deref().map(Into::into),
+        findings: findings.collect(),
+        grants: status.obstacle.is_none(),
+        pause,
+        policy: status.name.as_str().into(),
+        server: status.server.as_str().into(),
     }
-    if let Some(pause) = status.pause {
-        json["pause"] = json!({
-            "retryAfterMs": millis(pause.until.saturating_since(clock.now())),
-            "until": clock.wall_at(pause.until),
-            "pending": pause.is_pending,
-        });
-    }
-    json
 }

@@ -340,6 +340,6 @@ pub(super) fn millis(time: Duration) -> u64 {
     u64::try_from(time.as_millis()).unwrap_or(u64::MAX)
 }
 
-fn timestamp(time: WallTime) -> Timestamp {
+pub(super) fn timestamp(time: WallTime) -> Timestamp {
     Timestamp::from_unix_millis(time.unix_millis())
 }

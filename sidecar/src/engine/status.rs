@@ -17,6 +17,13 @@ use super::{EngineError, OpenError, Policy, backend::health::BackendHealth, poli
 #[derive(Clone, Debug)]
 pub struct StatusBoard(Arc<ArcSwap<StatusReport>>);
 
+impl StatusBoard {
+    /// Returns the policy files that were refused.
+    pub(crate) fn faults(&self) -> Vec<PolicyFileError> {
+        self.0.load().faults.clone()
+    }
+}
+
 /// Describes a policy file that was refused.
 #[derive(Clone, PartialEq, Eq, Debug, Serialize)]
 #[serde(rename_all = "camelCase")]
