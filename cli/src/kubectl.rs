@@ -10,16 +10,21 @@ use clap::{Parser, Subcommand};
 use pawl_lock::Key;
 
 use self::{
-    cluster::{ClusterOptions, SidecarPod},
+    cluster::{ClusterOptions, PodFailure, SidecarPod},
     report::{KeyReport, PodLease, Report},
+    status::StatusReport,
 };
 use crate::{
-    break_lease::BreakArgs, error::CliError, print_stderr, print_stdout, show::OutputFormat,
+    break_lease::BreakArgs,
+    error::{CliError, EXIT_UNAVAILABLE},
+    print_stderr, print_stdout,
+    show::OutputFormat,
 };
 
 mod cluster;
 mod deadlock;
 mod report;
+mod status;
 mod text;
 
 /// The file name under which kubectl looks for the plugin.
@@ -27,6 +32,7 @@ const PLUGIN_NAME: &str = "kubectl-pawl";
 
 const AFTER_HELP: &str = "\
 Examples:
+  kubectl pawl status -n shop                show whether the pods grant locks
   kubectl pawl locks -n shop                 show each key's holder and number of waiters
   kubectl pawl locks -n shop account/42      show one key and list its waiters
   kubectl pawl break -n shop account/42 --reason 'INC-7: the pod hangs'
@@ -36,7 +42,8 @@ Requires permission to list pods and to create pods/exec.
 Exit codes:
   1   a pod did not respond, or no lease was broken
   64  usage error
-  69  kubectl cannot list the pods";
+  69  kubectl cannot list the pods
+      with status: a pod grants no locks, or none has responded";
 
 /// Shows and breaks Pawl locks in a cluster
 #[derive(Debug, Parser)]
@@ -50,6 +57,12 @@ pub(crate) struct PluginArgs {
 
 #[derive(Debug, Subcommand)]
 enum PluginCommand {
+    /// Show whether locks are granted, once for all pods that report the same
+    Status {
+        /// The output format
+        #[arg(short, long, default_value = "text", value_name = "FORMAT")]
+        output: OutputFormat,
+    },
     /// Show the holders and waiters of each key, oldest first
     #[command(visible_alias = "list")]
     Locks {
@@ -78,10 +91,25 @@ pub(crate) fn execute(args: PluginArgs) -> Result<u8, CliError> {
     } = args;
 
     match subcommand {
+        PluginCommand::Status { output } => return show_status(&cluster, output),
         PluginCommand::Locks { key, output } => show_locks(&cluster, key.as_ref(), output)?,
         PluginCommand::Break(args) => break_lease(&cluster, &args)?,
     }
     Ok(0)
+}
+
+fn show_status(cluster: &ClusterOptions, output: OutputFormat) -> Result<u8, CliError> {
+    let report = StatusReport::collect(cluster)?;
+    match output {
+        OutputFormat::Json => print_stdout(serde_json::json!(report))?,
+        OutputFormat::Text => print_stdout(report.format())?,
+    }
+
+    warn_of_failures(&report.failures);
+    if !report.grants() {
+        return Ok(EXIT_UNAVAILABLE);
+    }
+    check_complete(&report.failures).map(|()| 0)
 }
 
 fn show_locks(
@@ -95,8 +123,12 @@ fn show_locks(
         OutputFormat::Text => print_stdout(text::format_report(&report, key.is_some()))?,
     }
 
-    warn_of_failures(&report);
-    match report.failures.len() {
+    warn_of_failures(&report.failures);
+    check_complete(&report.failures)
+}
+
+fn check_complete(failures: &[PodFailure]) -> Result<(), CliError> {
+    match failures.len() {
         0 => Ok(()),
         count => Err(CliError::Failed(format!(
             "the result is incomplete; pods that did not respond: {count}"
@@ -106,7 +138,7 @@ fn show_locks(
 
 fn break_lease(cluster: &ClusterOptions, args: &BreakArgs) -> Result<(), CliError> {
     let report = Report::collect(cluster, Some(&args.key))?;
-    warn_of_failures(&report);
+    warn_of_failures(&report.failures);
 
     let leases: Vec<(&KeyReport, &PodLease)> = report
         .keys
@@ -149,14 +181,14 @@ fn break_lease(cluster: &ClusterOptions, args: &BreakArgs) -> Result<(), CliErro
     print_stdout(output.trim_end())
 }
 
-fn warn_of_failures(report: &Report) {
-    for failure in &report.failures {
+fn warn_of_failures(failures: &[PodFailure]) {
+    for failure in failures {
         print_stderr(describe_failure(&failure.pod, &failure.error));
     }
 }
 
 fn describe_failure(pod: &SidecarPod, error: &str) -> String {
-    format!("pod {}/{}: {error}", pod.namespace, pod.name)
+    format!("pod {pod}: {error}")
 }
 
 #[cfg(test)]

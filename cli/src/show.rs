@@ -2,7 +2,7 @@
 
 use std::fmt::Display;
 
-use serde::{Deserialize, Deserializer, de::DeserializeOwned, de::Error as _};
+use serde::{Deserialize, Deserializer, Serialize, de::DeserializeOwned, de::Error as _};
 use serde_json::Value;
 
 use crate::{error::CliError, print_stdout, sidecar::SidecarOptions};
@@ -34,7 +34,10 @@ impl ShowOptions {
 
 /// A response, and the JSON from which it was parsed. That also has the members that this version
 /// does not know, which the JSON output passes on.
+#[derive(Serialize)]
+#[serde(transparent)]
 pub(crate) struct WithJson<T> {
+    #[serde(skip)]
     pub(crate) body: T,
     pub(crate) json: Value,
 }

@@ -45,7 +45,7 @@ pub(crate) fn status(options: &StatusOptions) -> Result<u8, CliError> {
     Ok(if status.grants { 0 } else { EXIT_UNAVAILABLE })
 }
 
-fn format_status(status: &Status<'_>) -> String {
+pub(crate) fn format_status(status: &Status<'_>) -> String {
     let mut sections: Vec<String> = status.policies.iter().map(format_policy).collect();
     sections.extend(status.refused_files.iter().map(|refused| {
         let [file, reason, message] =

@@ -1,8 +1,9 @@
 //! Finds the pods with sidecars, and runs `/pawl` in them. Both go through `kubectl`.
 
 use std::{
+    fmt,
     io::{self, IsTerminal as _, Write as _},
-    process::{Command, Stdio},
+    process::{Command, Output, Stdio},
     sync::{
         atomic::{AtomicUsize, Ordering},
         mpsc,
@@ -15,7 +16,11 @@ use rustix::process::{Pid, Signal, kill_process};
 use serde::{Serialize, de::DeserializeOwned};
 use serde_json::Value;
 
-use crate::{duration, error::CliError, text::printable};
+use crate::{
+    duration,
+    error::{CliError, EXIT_UNAVAILABLE},
+    text::printable,
+};
 
 const SIDECAR_CONTAINER: &str = "pawl-sidecar";
 const POLICIES_ANNOTATION: &str = "pawl.dev/policies";
@@ -51,17 +56,33 @@ pub(super) struct ClusterOptions {
     timeout: Duration,
 }
 
-/// A pod whose sidecar is running. The pod itself may be starting or terminating.
+/// A pod that has a sidecar.
 #[derive(Clone, Debug, Serialize)]
 pub(super) struct SidecarPod {
     pub(super) namespace: String,
     pub(super) name: String,
 }
 
+impl fmt::Display for SidecarPod {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}/{}", self.namespace, self.name)
+    }
+}
+
+/// A pod that has not responded.
+#[derive(Debug, Serialize)]
+pub(super) struct PodFailure {
+    pub(super) pod: SidecarPod,
+    pub(super) error: String,
+}
+
 /// The selected pods that have to do with Pawl.
 #[derive(Debug, Default)]
 pub(super) struct PodList {
+    /// The pods whose sidecar is running. The pod itself may be starting or terminating.
     pub(super) with_sidecar: Vec<SidecarPod>,
+    /// The pods whose sidecar is not running, although they have not ended.
+    pub(super) with_stopped_sidecar: Vec<SidecarPod>,
     /// The pods that name a policy but have no sidecar, as `NAMESPACE/NAME`.
     pub(super) without_sidecar: Vec<String>,
 }
@@ -75,6 +96,7 @@ impl ClusterOptions {
         kubectl.args(self.all_namespaces.then_some("--all-namespaces"));
 
         let pods: Value = run(&mut kubectl, LIST_TIMEOUT)
+            .and_then(into_text)
             .and_then(|output| serde_json::from_str(&output).map_err(|error| error.to_string()))
             .map_err(|error| CliError::Unavailable(format!("cannot list the pods: {error}")))?;
 
@@ -118,7 +140,16 @@ impl ClusterOptions {
             .arg("--connect=0s")
             .args(args)
             .stdin(Stdio::null());
-        run(&mut kubectl, self.timeout).map_err(|error| escape(&error))
+
+        let text = run(&mut kubectl, self.timeout).and_then(|output| {
+            // `pawl status` prints its result, and then exits with this code if locks are stopped.
+            let is_unavailable = output.status.code() == Some(EXIT_UNAVAILABLE.into());
+            if is_unavailable && !output.stdout.is_empty() {
+                return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
+            }
+            into_text(output)
+        });
+        text.map_err(|error| escape(&error))
     }
 
     fn kubectl(&self) -> Command {
@@ -136,11 +167,12 @@ impl PodList {
         let [namespace, name] = ["namespace", "name"]
             .map(|field| pod["metadata"][field].as_str().map_or_default(printable));
 
+        let has_ended = matches!(
+            pod["status"]["phase"].as_str(),
+            Some("Succeeded" | "Failed")
+        );
+
         if find_sidecar(&pod["spec"], ["initContainers", "containers"]).is_none() {
-            let has_ended = matches!(
-                pod["status"]["phase"].as_str(),
-                Some("Succeeded" | "Failed")
-            );
             if pod["metadata"]["annotations"][POLICIES_ANNOTATION].is_string() && !has_ended {
                 self.without_sidecar.push(format!("{namespace}/{name}"));
             }
@@ -154,6 +186,9 @@ impl PodList {
         );
         if status.is_some_and(|status| status["state"]["running"].is_object()) {
             self.with_sidecar.push(SidecarPod { namespace, name });
+        } else if !has_ended {
+            self.with_stopped_sidecar
+                .push(SidecarPod { namespace, name });
         }
     }
 }
@@ -205,8 +240,8 @@ fn flag(name: &str, value: Option<&String>) -> Option<String> {
     value.map(|value| format!("--{name}={value}"))
 }
 
-/// Runs kubectl, and returns its standard output. The error is the last message that it printed.
-fn run(kubectl: &mut Command, timeout: Duration) -> Result<String, String> {
+/// Runs kubectl until it exits, or for at most `timeout`.
+fn run(kubectl: &mut Command, timeout: Duration) -> Result<Output, String> {
     let child = kubectl
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
@@ -225,7 +260,11 @@ fn run(kubectl: &mut Command, timeout: Duration) -> Result<String, String> {
         ));
     };
 
-    let output = output.map_err(|error| error.to_string())?;
+    output.map_err(|error| error.to_string())
+}
+
+/// Returns the standard output of kubectl. The error is the last message that it printed.
+fn into_text(output: Output) -> Result<String, String> {
     if output.status.success() {
         return Ok(String::from_utf8_lossy(&output.stdout).into_owned());
     }

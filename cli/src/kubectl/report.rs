@@ -7,7 +7,7 @@ use pawl_lock::{Key, permit};
 use serde::Serialize;
 
 use super::{
-    cluster::{ClusterOptions, SidecarPod, ask_each},
+    cluster::{ClusterOptions, PodFailure, SidecarPod, ask_each},
     deadlock::{self, BlockedOwner},
 };
 use crate::{describe::describe_key, error::CliError};
@@ -59,12 +59,6 @@ pub(super) struct PodWaiter {
     /// The same as in `waiter`, whose JSON omits it if it is false.
     #[serde(rename = "forPermit")]
     for_permit: bool,
-}
-
-#[derive(Debug, Serialize)]
-pub(super) struct PodFailure {
-    pub(super) pod: SidecarPod,
-    pub(super) error: String,
 }
 
 /// The reports of keys by their namespace, policy and key.

@@ -33,14 +33,19 @@ pub(super) fn format_report(report: &Report, lists_waiters: bool) -> String {
             report.omitted
         ));
     }
-    if !report.pods_without_sidecar.is_empty() {
-        sections.push(format!(
+    sections.extend(describe_pods_without_sidecar(&report.pods_without_sidecar));
+    sections.join("\n\n")
+}
+
+/// Returns `None` if there are no such pods.
+pub(super) fn describe_pods_without_sidecar(pods: &[String]) -> Option<String> {
+    (!pods.is_empty()).then(|| {
+        format!(
             "These pods reference a policy but have no sidecar. Add the label pawl.dev/inject: \
              \"true\":\n  {}",
-            report.pods_without_sidecar.join("\n  ")
-        ));
-    }
-    sections.join("\n\n")
+            pods.join("\n  ")
+        )
+    })
 }
 
 /// Formats one row for each lease, and one for each key that has only waiters.

@@ -5,7 +5,7 @@ use std::fmt;
 use serde::{Deserialize, Deserializer, Serialize, Serializer, de::Error as _};
 
 /// A wall time in UTC, written as RFC 3339 with milliseconds: `2026-01-01T00:00:00.000Z`.
-#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
 pub struct Timestamp(jiff::Timestamp);
 
 impl Timestamp {
