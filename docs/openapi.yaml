@@ -912,7 +912,7 @@ components:
           type: string
           enum: [held, overdue, lock_delay, min_hold, reserved, contended, recovering]
         retryAfterMs:
-          description: How long the recovery pause still lasts. Present only if `reason` is `recovering`.
+          description: How long the recovery pause still lasts, if there is one. `reason` is then `recovering`, unless the key is `local`.
           type: integer
           minimum: 0
         owner: { $ref: "#/components/schemas/Owner" }
