@@ -188,7 +188,8 @@ impl RedisBackend {
             .with_host(config.participant.host.as_ref())
             .with_events(Arc::clone(&sink));
         let scripts = Arc::new(scripts.with_recovery_pause(config.recovery_pause));
-        let recovery = Arc::new(RecoveryPause::new(&config, Arc::clone(&scripts), member));
+        let recovery = RecoveryPause::new(&config, &endpoint, Arc::clone(&scripts), member);
+        let recovery = Arc::new(recovery);
         let manager = RedisConnectionManager::new(endpoint, Some(subscription));
         let confirmation = ReplicaConfirmation {
             replicas: config.wait_replicas,

@@ -23,7 +23,7 @@ impl RedisBackend {
         let mut findings = checked?;
         findings.extend(address_finding);
         if let ServerAddress::SentinelPrimary(sentinels) = &self.manager.endpoint().address {
-            findings.extend(sentinels.finding());
+            findings.extend(sentinels.findings(&self.config));
         }
         Ok(findings)
     }

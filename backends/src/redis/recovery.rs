@@ -13,6 +13,8 @@
 //!   round trip.
 //! * **A ttl is noted in the record before it is used**, so a replica that has a hold also has its
 //!   ttl. A sidecar whose holds the record has missed extends the pause.
+//! * **Sentinels may fail over while a sidecar still renews at the former primary.** It notes each
+//!   ttl as longer by that time, because no pause outlasts the longest noted ttl.
 //! * **Renewals go on.** A hold that the server still has was never free for anybody else, unless a
 //!   former primary goes on granting. For the same reason, it may serve further leases.
 //! * **A sidecar without full access** begins no pause, and writes the record only to acquire.
@@ -40,7 +42,10 @@ use super::{
     RedisConfig,
     calls::{NO_PROPOSED_TOKEN, ScriptClient},
     cluster::ClusterMember,
-    connection::{RedisConnection, RedisConnectionManager, ScriptInvocation},
+    connection::{
+        RedisConnection, RedisConnectionManager, RedisEndpoint, ScriptInvocation, SentinelClient,
+        ServerAddress,
+    },
     reply,
 };
 use crate::{Access, participant::pause_finding};
@@ -90,6 +95,7 @@ pub(super) struct RecoveryPause {
     scripts: Arc<ScriptClient>,
     memory: Arc<RecoveryMemory>,
     member: Option<ClusterMember>,
+    sentinels: Option<Arc<SentinelClient>>,
     /// How the last check identified the server.
     known_server: Mutex<String>,
     clock: Clock,
@@ -100,7 +106,7 @@ pub(super) struct CheckedRecord {
     /// The record's Redis key.
     pub(super) name: String,
     epoch: Arc<Epoch>,
-    /// The longest ttl that may be used without another check, and until when.
+    /// The longest ttl that needs no other check to be noted, and until when.
     noted_ttl: Duration,
     noted_until: Instant,
     /// When the pause ends, unless another sidecar has extended it since.
@@ -130,12 +136,17 @@ struct CheckReply {
 impl RecoveryPause {
     pub(super) fn new(
         config: &RedisConfig,
+        endpoint: &RedisEndpoint,
         scripts: Arc<ScriptClient>,
         member: Option<ClusterMember>,
     ) -> Self {
         let memory = match &member {
             Some(member) => Arc::clone(&member.memory),
             None => Arc::new(RecoveryMemory::new(config.ttl)),
+        };
+        let sentinels = match &endpoint.address {
+            ServerAddress::SentinelPrimary(sentinels) => Some(Arc::clone(sentinels)),
+            ServerAddress::Tcp { .. } | ServerAddress::Unix(_) => None,
         };
 
         Self {
@@ -145,6 +156,7 @@ impl RecoveryPause {
             scripts,
             memory,
             member,
+            sentinels,
             known_server: Mutex::default(),
             clock: Clock::system(),
         }
@@ -156,7 +168,20 @@ impl RecoveryPause {
 
     /// Implements [`pawl_lock::Backend::covered_ttl`].
     pub(super) fn covered_ttl(&self) -> Option<Duration> {
-        self.last_peek.lock().map(|peek| peek.noted_ttl)
+        let noted_ttl = self.last_peek.lock().map(|peek| peek.noted_ttl)?;
+        Some(noted_ttl.saturating_sub(self.failover_lead()))
+    }
+
+    fn failover_lead(&self) -> Duration {
+        (self.sentinels.as_deref()).map_or_default(SentinelClient::failover_lead)
+    }
+
+    /// Returns what the record must note for a ttl. Zero stands for none, and stays so.
+    fn ttl_to_note(&self, ttl: Duration) -> Duration {
+        if ttl.is_zero() {
+            return ttl;
+        }
+        ttl.saturating_add(self.failover_lead())
     }
 
     /// Prepares a connection for a call with this ttl. That takes a check only if the connection is
@@ -167,7 +192,7 @@ impl RecoveryPause {
         ttl: Duration,
     ) -> Result<(), BackendError> {
         let is_noted = |record: &Arc<CheckedRecord>| {
-            ttl <= record.noted_ttl && self.clock.now() < record.noted_until
+            self.ttl_to_note(ttl) <= record.noted_ttl && self.clock.now() < record.noted_until
         };
         if !self.is_enabled || connection.checked_record.load().iter().any(is_noted) {
             return Ok(());
@@ -452,9 +477,10 @@ impl RecoveryPause {
             _ if self.only_reads(ttl) => "reader",
             Access::Guest | Access::ReadOnly => "guest",
         });
-        for duration in [self.memory.policy_ttl(), ttl, NOTE_LIFETIME] {
-            script.arg(duration.as_millis());
+        for ttl in [self.memory.policy_ttl(), ttl] {
+            script.arg(self.ttl_to_note(ttl).as_millis());
         }
+        script.arg(NOTE_LIFETIME.as_millis());
         script.arg(known_epoch);
         for duration in [known.longest_ttl, holds_left] {
             script.arg(duration.as_millis());

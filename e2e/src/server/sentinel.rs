@@ -221,6 +221,25 @@ impl SentinelSet {
         });
     }
 
+    /// Restarts the Sentinel at `index` as a pod does that has lost its configuration, and takes
+    /// its own Redis for the primary.
+    ///
+    /// # Panics
+    /// If it refuses that primary, or fails to start.
+    pub fn restart_sentinel_with_primary(&mut self, index: usize, primary: &RedisServer) {
+        let port = primary.port().to_string();
+        for command in [
+            &["SENTINEL", "REMOVE", PRIMARY_NAME][..],
+            &["SENTINEL", "MONITOR", PRIMARY_NAME, "127.0.0.1", &port, "2"],
+        ] {
+            self.query::<()>(index, command)
+                .expect("a Sentinel accepts another primary");
+        }
+
+        self.sentinel(index).kill();
+        self.restart_sentinel(index);
+    }
+
     /// Forces a failover of the healthy primary, and waits until the replica has been promoted. The
     /// new primary has every write that was acknowledged before this call.
     ///

@@ -2,8 +2,8 @@
 //!
 //! Only a majority of the Sentinels can replace a primary. While such a majority is silent, the
 //! sidecar may be cut off together with the primary, so it uses none (invariant: Mutual exclusion).
-//! If the Sentinels wait at least [`SILENCE_LIMIT`] before a failover, its last lease there ends
-//! within the successor's recovery pause.
+//! Its last lease there ends within the successor's recovery pause, which is longer by what the
+//! Sentinels wait less than [`SILENCE_LIMIT`] before a failover.
 //!
 //! A *period* of contact starts with a look-up, which finds a failover that was missed. Pings can
 //! only extend it. A connection to the primary is used only in the period in which it was dialed.
@@ -15,7 +15,7 @@ use pawl_lock::Instant;
 /// With fewer Sentinels, the loss of one would stop all locks, or the list is not complete.
 pub(super) const MIN_SENTINELS: usize = 3;
 /// How long a response counts, from the time of its request.
-const SILENCE_LIMIT: Duration = Duration::from_secs(5);
+pub(super) const SILENCE_LIMIT: Duration = Duration::from_secs(5);
 
 /// Identifies a period of contact by its start.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]

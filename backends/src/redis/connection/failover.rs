@@ -57,17 +57,20 @@ impl SentinelClient {
         &self,
         managers: &[&RedisConnectionManager],
     ) -> Result<bool, RedisBackendError> {
-        let found = self.find_primary_in_background().await?;
-        let primary = found.address.name();
+        // Even a look-up that finds no primary may show that the last one has been replaced.
+        let found = self.find_primary_in_background().await;
 
         // A silent connection would be put back into use if its server responds again.
         let connections = managers
             .iter()
             .filter_map(|manager| manager.current().or_else(|| manager.silent()));
-        for old in connections.filter(|connection| connection.server_name != primary) {
+        for old in connections {
+            if self.is_primary(&old.server_name, &old.server_info().run_id) {
+                continue;
+            }
             tracing::info!(
                 from = %old.server_name,
-                to = %primary,
+                to = found.as_ref().ok().map(|found| found.address.name()),
                 "the Sentinels report a new primary"
             );
             old.discard();
@@ -75,6 +78,6 @@ impl SentinelClient {
 
         // A dial that is in progress may have looked up the primary before the failover.
         let are_connected = managers.iter().all(|manager| manager.current().is_some());
-        Ok(found.is_unanimous && are_connected)
+        Ok(found?.is_unanimous && are_connected)
     }
 }

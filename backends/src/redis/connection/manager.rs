@@ -180,7 +180,7 @@ async fn connect_to_primary(
     };
     let mut connection = tokio::select! {
         connection = connect(&endpoint, subscription, closed) => connection?,
-        () = wait_until_replaced(sentinels, &endpoint.address) => {
+        () = wait_until_replaced(sentinels, &endpoint.address, &found.run_id) => {
             let message = format!("the Sentinels have replaced the primary {}", endpoint.name());
             return Err(RedisBackendError::new(ErrorCategory::Unavailable, CallOutcome::NotApplied, message));
         }
@@ -205,11 +205,11 @@ async fn connect_to_primary(
 }
 
 /// Waits until the Sentinels report another primary. Cancel safe.
-async fn wait_until_replaced(sentinels: &SentinelClient, primary: &ServerAddress) {
+async fn wait_until_replaced(sentinels: &SentinelClient, primary: &ServerAddress, run_id: &str) {
     loop {
         sleep(PRIMARY_RECHECK_INTERVAL).await;
-        let found = sentinels.find_primary().await;
-        if found.is_ok_and(|found| found.address.name() != primary.name()) {
+        drop(sentinels.find_primary().await);
+        if !sentinels.is_primary(&primary.name(), run_id) {
             return;
         }
     }

@@ -1,10 +1,7 @@
 //! Looks up the current primary at a set of Sentinels.
 //!
-//! All Sentinels are queried before each new connection to the primary. Each reports a
-//! *configuration epoch*, a number that increases with every failover. The response with the newest
-//! epoch wins, because a Sentinel that was partitioned during a failover still reports the old
-//! primary. An epoch older than one seen before is accepted only if a majority of the configured
-//! Sentinels keeps reporting it for [`RESET_DELAY`], as after an administrator has reset them.
+//! All Sentinels are queried before each new connection to the primary, and their reports are put
+//! to a [`vote`].
 //!
 //! In addition, [`SentinelClient::follow_failovers`] subscribes to the announcements of all
 //! Sentinels, so that a failover is noticed even while the old primary still responds. One would
@@ -20,7 +17,7 @@ use std::{fmt, sync::Arc, time::Duration};
 use futures::{FutureExt as _, StreamExt as _, future::join_all, stream::FuturesUnordered};
 use parking_lot::Mutex;
 use pawl_kit::clock::Clock;
-use pawl_lock::backend::{CallOutcome, ErrorCategory, Finding, status_reasons};
+use pawl_lock::backend::{CallOutcome, ErrorCategory, status_reasons};
 use rand::RngExt as _;
 use redis::{Cmd, RedisError, Value};
 use tokio::{
@@ -32,12 +29,18 @@ use tokio_util::sync::CancellationToken;
 use super::{
     ChannelSubscription, CredentialsSource, RedisEndpoint, RedisSocket, ServerAddress, ServerKind,
     TlsSource,
-    contact::{ContactPeriod, MIN_SENTINELS, SentinelContact},
+    contact::{ContactPeriod, MIN_SENTINELS, SILENCE_LIMIT, SentinelContact},
     dial::connect,
 };
 use crate::redis::errors::RedisBackendError;
+use report::PrimaryReport;
+use vote::PrimaryVote;
 
-/// How long to wait for the other Sentinels once a majority has responded.
+mod findings;
+mod report;
+mod vote;
+
+/// How long to wait for the other Sentinels once the vote is [decided](vote::is_decided).
 const GRACE_PERIOD: Duration = Duration::from_millis(200);
 /// How long one Sentinel may take to respond. Also the average pause before resubscribing.
 pub(super) const SENTINEL_TIMEOUT: Duration = Duration::from_secs(1);
@@ -45,9 +48,6 @@ pub(super) const SENTINEL_TIMEOUT: Duration = Duration::from_secs(1);
 const SLOW_SENTINEL_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often each Sentinel is pinged.
 const PING_INTERVAL: Duration = Duration::from_secs(1);
-/// How long an older epoch must persist to count as a reset. Sentinels that merely lag catch up
-/// sooner, because they exchange their configuration every 2 s.
-const RESET_DELAY: Duration = Duration::from_secs(5);
 /// The channel on which a Sentinel announces a failover.
 const FAILOVER_CHANNEL: &str = "+switch-master";
 
@@ -56,26 +56,12 @@ pub struct SentinelClient {
     /// The primary's name in the Sentinels' configuration.
     name: String,
     nodes: Vec<RedisEndpoint>,
-    epochs: Mutex<KnownEpochs>,
+    vote: Mutex<PrimaryVote>,
+    /// The last report of each Sentinel, however old. It has the Sentinel's settings.
+    latest_reports: Mutex<Vec<Option<PrimaryReport>>>,
     /// `None` if the primary is used however many Sentinels are silent.
     contact: Option<Mutex<SentinelContact>>,
     clock: Clock,
-}
-
-/// What earlier look-ups have found.
-#[derive(Default)]
-struct KnownEpochs {
-    /// The configuration epoch of the last accepted response.
-    last_epoch: u64,
-    /// Since when every look-up has reached a majority, and found only older epochs.
-    older_since: Option<Instant>,
-}
-
-/// The primary that one Sentinel reports.
-#[derive(Clone, Debug)]
-struct PrimaryReport {
-    address: ServerAddress,
-    epoch: u64,
 }
 
 /// What the Sentinels have responded to one look-up.
@@ -90,7 +76,9 @@ struct LookupResponses {
 /// The result of a look-up.
 pub(super) struct FoundPrimary {
     pub(super) address: ServerAddress,
-    /// Whether every Sentinel reported this address.
+    /// The id of the server's process, or an empty string.
+    pub(super) run_id: String,
+    /// Whether every Sentinel reported this server.
     pub(super) is_unanimous: bool,
     /// See [`SentinelClient::contact_period`].
     pub(super) contact_period: Option<ContactPeriod>,
@@ -121,8 +109,9 @@ impl SentinelClient {
 
         Self {
             name,
+            vote: Mutex::new(PrimaryVote::new(nodes.len(), contact.is_some())),
+            latest_reports: Mutex::new(vec![None; nodes.len()]),
             nodes: nodes.collect(),
-            epochs: Mutex::default(),
             contact,
             clock: Clock::system(),
         }
@@ -139,44 +128,37 @@ impl SentinelClient {
         self.contact.as_ref()?.lock().period(self.clock.now())
     }
 
-    /// Returns a warning if some Sentinels are silent, but not enough to stop locks.
-    pub fn finding(&self) -> Option<Finding> {
-        let is_settled = self.contact.as_ref()?.lock().is_settled(self.clock.now());
-        let silence = self.describe_silence().filter(|_| is_settled)?;
-        Some(Finding::warning(status_reasons::NODES_DOWN, silence))
+    /// Returns by how much the Sentinels may fail over sooner than a sidecar that is cut off with
+    /// the primary stops using it. The recovery pause must be that much longer.
+    pub(in crate::redis) fn failover_lead(&self) -> Duration {
+        let reports = self.latest_reports.lock();
+        let down_after = reports.iter().flatten().map(|it| it.down_after).min();
+        let down_after = down_after.filter(|_| self.contact.is_some());
+        down_after.map_or_default(|it| SILENCE_LIMIT.saturating_sub(it))
     }
 
-    /// Names the Sentinels that are silent, if there are any.
-    fn describe_silence(&self) -> Option<String> {
-        let contact = self.contact.as_ref()?.lock();
-        let silent = contact.silent(self.clock.now());
-        let names: Vec<_> = silent.map(|index| self.nodes[index].name()).collect();
-
-        (!names.is_empty()).then(|| {
-            format!(
-                "{} of {} Sentinels are not responding ({}): locks stop while most of them are \
-                 silent, because those could replace the primary unnoticed",
-                names.len(),
-                self.nodes.len(),
-                names.join(", ")
-            )
-        })
+    /// Returns whether the look-ups so far allow the use of the server with this name and id.
+    pub(super) fn is_primary(&self, server_name: &str, run_id: &str) -> bool {
+        let vote = self.vote.lock();
+        (vote.primary()).is_some_and(|primary| primary.names(server_name, run_id))
     }
 
     /// Looks up the address of the current primary. Cancel safe.
     ///
     /// # Errors
-    /// Fails if too few Sentinels respond, if none knows the primary's name, or if those that
-    /// respond have missed a failover that was already seen.
+    /// Fails if too few Sentinels respond, if none knows the primary's name, if those that respond
+    /// have missed a failover that was already seen, or if no server has a majority.
     pub(super) async fn find_primary(&self) -> Result<FoundPrimary, RedisBackendError> {
         self.look_up(SENTINEL_TIMEOUT).await
     }
 
-    /// Like [`Self::find_primary`], but waits for slow Sentinels if the contact depends on them.
+    /// Like [`Self::find_primary`], but waits for slow Sentinels if the contact or the first vote
+    /// depends on them.
     pub(super) async fn find_primary_in_background(
         &self,
     ) -> Result<FoundPrimary, RedisBackendError> {
-        if self.contact.is_some() && self.contact_period().is_none() {
+        let is_usable = self.contact_period().is_some() && self.vote.lock().primary().is_some();
+        if self.contact.is_some() && !is_usable {
             return self.look_up(SLOW_SENTINEL_TIMEOUT).await;
         }
         self.find_primary().await
@@ -184,50 +166,43 @@ impl SentinelClient {
 
     async fn look_up(&self, query_timeout: Duration) -> Result<FoundPrimary, RedisBackendError> {
         let sent_at = self.clock.now();
-        let LookupResponses {
-            reports,
-            best_error,
-            responders,
-        } = self.query_all(query_timeout).await;
+        let responses = self.query_all(query_timeout).await;
 
-        let chosen = self
-            .epochs
-            .lock()
-            .choose_primary(&reports, self.nodes.len(), Instant::now());
+        for report in &responses.reports {
+            self.latest_reports.lock()[report.sentinel] = Some(report.clone());
+        }
+        let chosen = self.vote.lock().record(&responses.reports, Instant::now());
+
         let contact_period = match &self.contact {
             Some(contact) => {
                 contact
                     .lock()
-                    .record_lookup(&responders, sent_at, self.clock.now());
+                    .record_lookup(&responses.responders, sent_at, self.clock.now());
                 let period = self.contact_period();
-                Some(period.ok_or_else(|| self.silence_error(best_error.as_ref()))?)
+                Some(period.ok_or_else(|| self.silence_error(responses.best_error.as_ref()))?)
             }
             None => None,
         };
 
-        let Some(primary) = chosen else {
-            return Err(match best_error {
-                Some(best_error) if reports.is_empty() => best_error,
-                _ if reports.is_empty() => self.lookup_error("no Sentinel responded"),
-                _ => self
-                    .lookup_error("the Sentinels that responded have not seen the latest failover"),
-            });
+        let primary = match chosen {
+            Ok(primary) => primary,
+            Err(problem) => return Err(self.lookup_error(problem, responses)),
         };
-
-        let agrees = |report: &&PrimaryReport| report.address.name() == primary.address.name();
+        let agreeing = (responses.reports.iter()).filter(|report| report.agrees_with(&primary));
         Ok(FoundPrimary {
-            address: primary.address.clone(),
-            is_unanimous: reports.iter().filter(agrees).count() == self.nodes.len(),
+            is_unanimous: agreeing.count() == self.nodes.len(),
+            address: primary.address,
+            run_id: primary.run_id,
             contact_period,
         })
     }
 
     async fn query_all(&self, query_timeout: Duration) -> LookupResponses {
-        let nodes = self.nodes.iter().enumerate();
-        let mut queries: FuturesUnordered<_> = nodes
-            .map(|(index, node)| self.query(node, query_timeout).map(move |it| (index, it)))
+        let mut queries: FuturesUnordered<_> = (0..self.nodes.len())
+            .map(|index| self.query(index, query_timeout).map(move |it| (index, it)))
             .collect();
-        let mut give_up_at = Instant::now() + query_timeout + GRACE_PERIOD;
+        let deadline = Instant::now() + query_timeout + GRACE_PERIOD;
+        let mut give_up_at = deadline;
         let mut reports = Vec::new();
         let mut responders = Vec::new();
         let mut best_error = None;
@@ -241,9 +216,11 @@ impl SentinelClient {
             match result {
                 Ok(primary) => {
                     reports.push(primary);
-                    if reports.len() > self.nodes.len() / 2 {
-                        give_up_at = give_up_at.min(Instant::now() + GRACE_PERIOD);
-                    }
+                    give_up_at = if vote::is_decided(&reports, self.nodes.len()) {
+                        give_up_at.min(Instant::now() + GRACE_PERIOD)
+                    } else {
+                        deadline
+                    };
                 }
                 // An error from a Sentinel that responded is more useful than a connection error.
                 Err(error) => {
@@ -265,28 +242,13 @@ impl SentinelClient {
         }
     }
 
-    fn silence_error(&self, cause: Option<&RedisBackendError>) -> RedisBackendError {
-        let silence = self.describe_silence().unwrap_or_default();
-        let cause = cause.map_or_default(|cause| format!("; {}", cause.message));
-        let message = format!("{silence}{cause}");
-        RedisBackendError::new(ErrorCategory::Connection, CallOutcome::NotApplied, message)
-            .with_reason(status_reasons::QUORUM_LOST)
-    }
-
-    fn lookup_error(&self, problem: &str) -> RedisBackendError {
-        RedisBackendError::new(
-            ErrorCategory::Connection,
-            CallOutcome::NotApplied,
-            format!("cannot find the primary {}: {problem}", self.name),
-        )
-    }
-
     /// Queries one Sentinel, over a temporary connection.
     async fn query(
         &self,
-        node: &RedisEndpoint,
+        index: usize,
         query_timeout: Duration,
     ) -> Result<PrimaryReport, RedisBackendError> {
+        let node = &self.nodes[index];
         let request = async {
             let connection = connect(node, None, &CancellationToken::new()).await?;
 
@@ -307,7 +269,7 @@ impl SentinelClient {
             ))
         })?;
 
-        parse_primary(&responses).ok_or_else(|| {
+        PrimaryReport::parse(index, &responses).ok_or_else(|| {
             RedisBackendError::new(
                 ErrorCategory::Protocol,
                 CallOutcome::NotApplied,
@@ -422,136 +384,4 @@ fn is_response<T>(result: &Result<T, RedisBackendError>) -> bool {
 async fn ping(connection: &RedisSocket) -> Result<Value, RedisBackendError> {
     let response = connection.round_trip(Cmd::new().arg("PING")).await;
     response.map_err(|error| RedisBackendError::from_call(&error))
-}
-
-impl KnownEpochs {
-    /// Picks the report with the newest epoch. An older epoch than the last one needs a majority of
-    /// the `sentinel_count` Sentinels for [`RESET_DELAY`]. Even a response from all of them proves
-    /// no reset, because one address may lead to several Sentinels.
-    fn choose_primary<'a>(
-        &mut self,
-        reports: &'a [PrimaryReport],
-        sentinel_count: usize,
-        now: Instant,
-    ) -> Option<&'a PrimaryReport> {
-        let older_since = self.older_since.take().unwrap_or(now);
-        let newest = reports.iter().max_by_key(|primary| primary.epoch)?;
-
-        if newest.epoch < self.last_epoch {
-            if reports.len() <= sentinel_count / 2 {
-                return None;
-            }
-            if now < older_since + RESET_DELAY {
-                self.older_since = Some(older_since);
-                return None;
-            }
-        }
-
-        self.last_epoch = newest.epoch;
-        Some(newest)
-    }
-}
-
-/// Parses the responses to `SENTINEL MASTER`, which is either a map or a flat list of names and
-/// values, and to `SENTINEL GET-MASTER-ADDR-BY-NAME`.
-fn parse_primary(responses: &[Value]) -> Option<PrimaryReport> {
-    let [state, address] = responses.first_chunk()?;
-    let fields: std::collections::HashMap<String, String> =
-        redis::from_redis_value_ref(state).ok()?;
-    let (host, port) = redis::from_redis_value_ref(address).ok()?;
-
-    Some(PrimaryReport {
-        address: ServerAddress::Tcp { host, port },
-        epoch: fields.get("config-epoch")?.parse().ok()?,
-    })
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Returns the choice after the reports have persisted for [`RESET_DELAY`].
-    fn chosen_address(
-        reports: &[PrimaryReport],
-        sentinel_count: usize,
-        last_epoch: u64,
-    ) -> Option<String> {
-        let mut epochs = KnownEpochs {
-            last_epoch,
-            older_since: None,
-        };
-        let start = Instant::now();
-        epochs.choose_primary(reports, sentinel_count, start);
-        epochs
-            .choose_primary(reports, sentinel_count, start + RESET_DELAY)
-            .map(|primary| primary.address.name())
-    }
-
-    fn primary(host: &str, epoch: u64) -> PrimaryReport {
-        let host = host.to_owned();
-        PrimaryReport {
-            address: ServerAddress::Tcp { host, port: 6379 },
-            epoch,
-        }
-    }
-
-    #[test]
-    fn newest_epoch_wins() {
-        let reports = [primary("old", 3), primary("new", 4), primary("old", 3)];
-        assert_eq!(chosen_address(&reports, 3, 0).unwrap(), "new:6379");
-        assert_eq!(chosen_address(&[], 3, 0), None);
-    }
-
-    #[test]
-    fn minority_with_an_outdated_epoch_is_ignored() {
-        let behind = [primary("old", 3)];
-        assert_eq!(chosen_address(&behind, 3, 4), None);
-        assert_eq!(chosen_address(&behind, 3, 3).unwrap(), "old:6379");
-    }
-
-    #[test]
-    fn majority_with_an_older_epoch_is_accepted_after_a_reset() {
-        let reset = [primary("new", 0), primary("new", 0)];
-        assert_eq!(chosen_address(&reset, 3, 7).unwrap(), "new:6379");
-        assert_eq!(chosen_address(&reset[..1], 1, 7).unwrap(), "new:6379");
-    }
-
-    #[test]
-    fn lagging_sentinels_are_not_taken_for_a_reset() {
-        let leader = [primary("new", 4)];
-        let lagging = [primary("old", 3), primary("old", 3)];
-        let mut epochs = KnownEpochs::default();
-        let start = Instant::now();
-
-        for now in [start, start + RESET_DELAY] {
-            assert!(epochs.choose_primary(&leader, 3, now).is_some());
-            assert!(epochs.choose_primary(&lagging, 3, now).is_none());
-            assert!(epochs.choose_primary(&lagging[..1], 1, now).is_none());
-        }
-    }
-
-    #[test]
-    fn response_is_parsed_as_a_map_or_a_list() {
-        let text = |text: &str| Value::BulkString(text.as_bytes().to_vec());
-        let pairs = [
-            ("name", "m"),
-            ("ip", "old"),
-            ("port", "6379"),
-            ("config-epoch", "2"),
-        ];
-        let map = Value::Map(pairs.map(|(name, value)| (text(name), text(value))).into());
-        let list = pairs
-            .iter()
-            .flat_map(|(name, value)| [text(name), text(value)]);
-
-        let address = Value::Array(vec![text("::1"), text("6380")]);
-
-        for response in [map, Value::Array(list.collect())] {
-            let primary = parse_primary(&[response, address.clone()]).unwrap();
-            assert_eq!((&*primary.address.name(), primary.epoch), ("[::1]:6380", 2));
-        }
-
-        let without_epoch = Value::Array(vec![text("ip"), text("host")]);
-        assert!(parse_primary(&[without_epoch, address]).is_none());
-    }
 }

@@ -30,6 +30,8 @@ pub const VERSION_UNSUPPORTED: &str = "VersionUnsupported";
 pub const UNEXPECTED_RESPONSE: &str = "UnexpectedResponse";
 /// Fewer than a quorum of the nodes respond.
 pub const QUORUM_LOST: &str = "QuorumLost";
+/// Redis Sentinels name different primaries. While one has a majority, this is only a warning.
+pub const SENTINEL_DISAGREES: &str = "SentinelDisagrees";
 /// The database, schema, table or namespace is missing, and the user may not create it.
 pub const SCHEMA_MISSING: &str = "SchemaMissing";
 /// A role that the policy does not trust controls code in the Postgres schema.
@@ -68,6 +70,8 @@ pub const TIMELINE_UNKNOWN: &str = "TimelineUnknown";
 pub const RECONNECT_FAILS: &str = "ReconnectFails";
 /// Some servers of a quorum or a cluster do not respond.
 pub const NODES_DOWN: &str = "NodesDown";
+/// The policy lists too few of the Sentinels to stop a sidecar that is cut off with the primary.
+pub const SENTINELS_UNLISTED: &str = "SentinelsUnlisted";
 /// A Redlock node has replicas or is itself a replica.
 pub const NODE_REPLICATED: &str = "NodeReplicated";
 /// A Redlock node has restarted, and does not count towards the quorum until `lease.maxTtl` has

@@ -12,6 +12,8 @@ use crate::scenarios::nemesis::{history_directory, round_seeds};
 
 mod cut_off_primary;
 mod killed_connections;
+mod sentinel_rounds;
+mod stray_sentinel;
 
 nemesis_test!(redis_keeps_its_guarantees: Redis);
 nemesis_test!(
@@ -29,6 +31,15 @@ nemesis_test!(
 async fn sentinel_keeps_its_guarantees_if_the_primary_is_cut_off() {
     for seed in round_seeds("cut-off", cut_off_primary::ROUND_COUNT) {
         cut_off_primary::run_round(seed).await;
+    }
+}
+
+/// `make nemesis BACKEND=sentinel` selects this too.
+#[tokio::test(flavor = "multi_thread", worker_threads = 1)]
+#[ignore = "runs rounds of faults for half a minute"]
+async fn sentinel_keeps_its_guarantees_if_one_names_another_primary() {
+    for seed in round_seeds("stray", stray_sentinel::ROUND_COUNT) {
+        stray_sentinel::run_round(seed).await;
     }
 }
 

@@ -20,7 +20,7 @@ use pawl_e2e::{
     },
     stalls::StallMeter,
 };
-use pawl_lock::backend::ErrorCategory;
+use pawl_lock::backend::{ErrorCategory, Finding};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::fixture::{
@@ -29,6 +29,7 @@ use super::fixture::{
 };
 
 mod majority;
+mod votes;
 
 /// A failure detection timeout that no test reaches, so that only a forced failover happens.
 const LONG_DOWN_AFTER: Duration = Duration::from_mins(1);
@@ -37,6 +38,20 @@ fn open_via_sentinels(sentinel: SentinelConfig) -> BackendHandle {
     let mut config = RedisConfig::new("");
     config.sentinel = Some(sentinel);
     open_without_pause(config)
+}
+
+fn spawn_backend(sentinel: SentinelConfig) -> BackendHandle {
+    let mut sidecar = open_backend(RedisConfig {
+        sentinel: Some(sentinel),
+        ..RedisConfig::new("")
+    });
+    sidecar.start_background_task();
+    sidecar
+}
+
+async fn finding(sidecar: &BackendHandle, reason: &str) -> Option<Finding> {
+    let findings = sidecar.backend.check().await.unwrap();
+    findings.into_iter().find(|it| it.reason == reason)
 }
 
 fn sidecar_count(server: &RedisServer) -> usize {

@@ -4,34 +4,25 @@
 use std::time::Duration;
 
 use pawl_e2e::{
-    history::count_events,
-    nemesis::{
-        steady::{LEADER_KEY, SteadyWorkload},
-        write_history,
-    },
+    nemesis::steady::{LEADER_KEY, SteadyWorkload},
     server::{
         proxy::{ProxyFault, TcpProxy},
-        sentinel::{PRIMARY_NAME, SentinelSet},
+        sentinel::SentinelSet,
     },
-    sidecar::SidecarProcess,
 };
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
-use serde_json::json;
 use tokio::time::sleep;
 
-use crate::scenarios::{
-    maintenance::{grants, violations_except_losses, wait_for_grants},
-    nemesis::history_directory,
-};
+use super::sentinel_rounds::{KEYS, SIDECAR_COUNT, TTL, assert_no_violations, start_sidecar};
+use crate::scenarios::maintenance::{grants, wait_for_grants};
 
 /// This many consecutive seeds cover each kind of round.
-pub(super) const ROUND_COUNT: u64 = 2;
+pub(super) const ROUND_COUNT: u64 = 4;
 
-const SIDECAR_COUNT: usize = 3;
-const KEYS: [&str; 4] = ["a", "b", "c", "d"];
-const TTL: Duration = Duration::from_secs(2);
-/// The shortest `down-after-milliseconds` that the docs allow.
+/// The shortest `down-after-milliseconds` that leaves the recovery pause as it is.
 const DOWN_AFTER: Duration = Duration::from_secs(5);
+/// With this one, the Sentinels fail over before the sidecar that is cut off has stopped.
+const SHORT_DOWN_AFTER: Duration = Duration::from_millis(1_500);
 
 /// What becomes of the data that would cross the partition.
 #[derive(Clone, Copy, Debug)]
@@ -61,14 +52,8 @@ impl SidecarLinks {
         Self(proxies)
     }
 
-    async fn start_sidecar(&self, identity: &str) -> SidecarProcess {
-        let address = |proxy: &TcpProxy| format!("127.0.0.1:{}", proxy.port());
-        let nodes: Vec<_> = self.0[..3].iter().map(address).collect();
-        let spec = json!({
-            "backend": {"redis": {"sentinel": {"masterName": PRIMARY_NAME, "nodes": nodes}}},
-            "lease": {"ttl": format!("{}ms", TTL.as_millis())},
-        });
-        SidecarProcess::start_with_identity(identity, &spec).await
+    fn sentinel_ports(&self) -> impl Iterator<Item = u16> {
+        self.0[..3].iter().map(TcpProxy::port)
     }
 
     /// Cuts the links to the other side of the partition.
@@ -95,19 +80,20 @@ impl SidecarLinks {
 /// Runs one round on new servers, and panics if it breaks a guarantee.
 pub(super) async fn run_round(seed: u64) {
     let mut rng = StdRng::seed_from_u64(seed);
-    let kind = if seed.is_multiple_of(ROUND_COUNT) {
-        PartitionKind::Delayed
-    } else {
-        PartitionKind::Reset
+    let (kind, down_after) = match seed % ROUND_COUNT {
+        0 => (PartitionKind::Delayed, DOWN_AFTER),
+        1 => (PartitionKind::Reset, DOWN_AFTER),
+        2 => (PartitionKind::Delayed, SHORT_DOWN_AFTER),
+        _ => (PartitionKind::Reset, SHORT_DOWN_AFTER),
     };
-    eprintln!("cut-off primary: seed {seed}: {kind:?}");
+    eprintln!("cut-off primary: seed {seed}: {kind:?}, down after {down_after:?}");
 
-    let set = SentinelSet::start_for_partition(DOWN_AFTER);
+    let set = SentinelSet::start_for_partition(down_after);
     let mut links = Vec::new();
     let mut sidecars = Vec::new();
     for index in 0..SIDECAR_COUNT {
         links.push(SidecarLinks::start(&set).await);
-        sidecars.push(links[index].start_sidecar(&format!("pod-{index}")).await);
+        sidecars.push(start_sidecar(index, links[index].sentinel_ports()).await);
     }
 
     let workload = SteadyWorkload::start_random(&sidecars, &KEYS, TTL, &mut rng);
@@ -138,13 +124,5 @@ pub(super) async fn run_round(seed: u64) {
     wait_for_grants(&workload, &KEYS, workload.now()).await;
     sleep(TTL).await;
 
-    for (name, workload) in [("keys", workload), ("leaders", leaders)] {
-        let history = workload.finish();
-        let name = format!("cut-off-primary-{seed}-{name}");
-        write_history(&history_directory(), &name, &history);
-
-        let stats = count_events(&history);
-        eprintln!("{name}: {} grants, {} lost", stats.granted, stats.lost);
-        assert_eq!(violations_except_losses(&history), [], "seed {seed}");
-    }
+    assert_no_violations(&format!("cut-off-primary-{seed}"), workload, leaders);
 }

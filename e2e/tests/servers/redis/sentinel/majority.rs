@@ -2,36 +2,22 @@
 
 use std::time::Duration;
 
-use pawl_backends::redis::{RedisConfig, SentinelConfig};
+use pawl_backends::redis::SentinelConfig;
 use pawl_crds::conditions::reasons;
 use pawl_e2e::{
     harness::{BackendHandle, acquire_request, assert_extended, renew_request, wait_for},
     server::{proxy::ProxyFault, sentinel::SentinelSet},
 };
-use pawl_lock::backend::{CallOutcome, Finding};
+use pawl_lock::backend::CallOutcome;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::{LONG_DOWN_AFTER, at_distance, open_via_sentinels};
-use crate::redis::fixture::{attempt, login, open_backend, sentinel_config};
+use super::{LONG_DOWN_AFTER, at_distance, finding, open_via_sentinels, spawn_backend};
+use crate::redis::fixture::{attempt, login, sentinel_config};
 
 /// How long a majority may be silent.
 const SILENCE_LIMIT: Duration = Duration::from_secs(5);
 /// A time after which a silence would have had its effect.
 const LONG_SILENCE: Duration = Duration::from_secs(7);
-
-fn spawn_backend(sentinel: SentinelConfig) -> BackendHandle {
-    let mut sidecar = open_backend(RedisConfig {
-        sentinel: Some(sentinel),
-        ..RedisConfig::new("")
-    });
-    sidecar.start_background_task();
-    sidecar
-}
-
-async fn finding(sidecar: &BackendHandle, reason: &str) -> Option<Finding> {
-    let findings = sidecar.backend.check().await.unwrap();
-    findings.into_iter().find(|it| it.reason == reason)
-}
 
 mod essential {
     use super::*;
@@ -165,7 +151,7 @@ async fn the_end_of_a_silence_does_not_lead_back_to_the_former_primary() {
 }
 
 /// Asserts that a hold is renewed for [`LONG_SILENCE`], without a new connection to the primary.
-async fn assert_connection_stays(set: &SentinelSet, sidecar: &BackendHandle) {
+pub(super) async fn assert_connection_stays(set: &SentinelSet, sidecar: &BackendHandle) {
     let connection_ids = || -> Vec<String> {
         let clients: String = set.initial_primary().run(&["CLIENT", "LIST"]);
         let own = clients.lines().filter(|line| line.contains("name=pawl"));
