@@ -72,8 +72,8 @@ use connection::{
     CallResult, ChannelSubscription, RedisConnection, RedisConnectionManager, RedisEndpoint,
     ServerAddress, ServerKind, SubscriptionEvent,
 };
-pub use recovery::RECOVERY_PAUSE_NOTE;
 use recovery::RecoveryPause;
+pub use recovery::{RECOVERY_PAUSE_NOTE, RECOVERY_PAUSE_TEST_ADVICE};
 use renewals::RenewalBatcher;
 use repeated::RepeatedAttempts;
 use replicas::ReplicaConfirmation;

@@ -80,11 +80,14 @@ const SINGLE_SLOT_MESSAGE: &str = "the Redis Cluster does not let a script read 
                                    hash slot (allow-cross-slot-keys), which the recovery pause \
                                    needs: set recoveryPause: Disabled in the policy";
 
-/// Tells a caller that was refused why the pause is so long, and how a test avoids it.
-pub const RECOVERY_PAUSE_NOTE: &str = "on Redis, that takes the longest ttl in recent use, and at \
-                                       least lease.ttl; for tests, set recoveryPause: Disabled in \
-                                       the policy, or pass --set \
-                                       backend.redis.recoveryPause=Disabled";
+/// Tells a caller that was refused why the pause is so long.
+pub const RECOVERY_PAUSE_NOTE: &str =
+    "on Redis, that takes the longest ttl in recent use, and at least lease.ttl";
+
+/// Tells how a test avoids the pause. In a real outage, that would give keys a second holder.
+pub const RECOVERY_PAUSE_TEST_ADVICE: &str = "for tests, set recoveryPause: Disabled in the \
+                                              policy, or pass --set \
+                                              backend.redis.recoveryPause=Disabled";
 
 /// Keeps the recovery pause of one server. Does nothing if the policy has turned the pause off.
 pub(super) struct RecoveryPause {
@@ -303,8 +306,7 @@ impl RecoveryPause {
             Ok(pause_end) => Ok(pause_end.map(|end| {
                 let message = format!(
                     "the Redis server {} has just started, failed over or been flushed, and may \
-                     have lost locks that have not expired yet; for tests, set recoveryPause: \
-                     Disabled",
+                     have lost locks that have not expired yet",
                     connection.server_name()
                 );
                 let is_pending = self.last_peek.lock().is_some_and(|peek| peek.is_pending);

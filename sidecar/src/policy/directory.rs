@@ -18,7 +18,7 @@ use pawl_lock::PolicyName;
 use sha2::{Digest, Sha256};
 use walkdir::WalkDir;
 
-use super::settings::{SettingsError, is_from_operator, settings};
+use super::settings::{SettingsError, settings};
 use crate::engine::{PolicyOrigin, PolicySettings};
 
 /// The maximum number of files to read. It is far more than any pod needs.
@@ -55,8 +55,6 @@ pub struct InvalidFile {
 pub struct LoadedPolicy {
     /// The policy, converted for the engine.
     pub settings: PolicySettings,
-    /// Whether the operator has delivered the file. It does so only once a move is safe.
-    pub is_from_operator: bool,
 }
 
 /// Why a file could not be loaded as a policy.
@@ -201,7 +199,6 @@ impl LoadedPolicy {
         };
         Ok(Self {
             settings: settings(policy, origin)?,
-            is_from_operator: is_from_operator(policy),
         })
     }
 }

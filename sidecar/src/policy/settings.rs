@@ -109,6 +109,7 @@ pub fn settings(
         max_held: keys.max_held,
         max_waiters: keys.max_waiters,
         requires_token: sidecar.auth == AuthMode::Token,
+        is_from_operator: is_from_operator(policy),
         location: describe_location(&config, &keys.prefix),
         backend: config,
         origin,
@@ -118,7 +119,7 @@ pub fn settings(
 }
 
 /// Returns whether the operator has delivered a policy.
-pub(super) fn is_from_operator(policy: &LockPolicy) -> bool {
+fn is_from_operator(policy: &LockPolicy) -> bool {
     let labels = policy.metadata.labels.as_ref();
     let manager = labels.and_then(|it| it.get(names::labels::MANAGED_BY));
     manager.is_some_and(|it| it == names::FIELD_MANAGER)

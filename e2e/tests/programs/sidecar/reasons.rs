@@ -1,9 +1,10 @@
 //! Situations in which a key is refused although nobody uses it. A caller must not be told that the
 //! key is held, and one with `skipIfHeld` must get it (invariant: No silent failure).
 
-use std::time::Duration;
+use std::{fs, time::Duration};
 
 use futures::future::join_all;
+use pawl_crds::names;
 use pawl_e2e::{
     harness::wait_for,
     server::{
@@ -19,6 +20,7 @@ use pawl_e2e::{
     },
 };
 use serde_json::{Value, json};
+use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
 const KEY: &str = "job";
@@ -157,6 +159,33 @@ async fn a_redis_crash_is_a_recovery_pause() {
     server.kill();
     server.restart();
     assert!(expect_recovery_pause(&sidecar).await);
+}
+
+/// Under the operator, a pause is a real outage, in which turning it off gives keys two holders.
+#[tokio::test]
+async fn an_injected_sidecar_does_not_advise_turning_the_pause_off() {
+    let server = RedisServer::start_new();
+    let policy = json!({
+        "apiVersion": "pawl.dev/v1alpha1",
+        "kind": "LockPolicy",
+        "metadata": {
+            "name": POLICY_NAME,
+            "namespace": "e2e",
+            "labels": { names::labels::MANAGED_BY: names::FIELD_MANAGER },
+        },
+        "spec": { "backend": { "redis": { "url": server.url() } }, "lease": { "ttl": "1m" } },
+    });
+    let policies = TempDir::new().unwrap();
+    fs::write(policies.path().join("policy.json"), policy.to_string()).unwrap();
+    let sidecar = SidecarProcess::start_with_policy_dir(&[], "pod", policies.path()).await;
+    wait_for_condition(&sidecar, "Recovering", "").await;
+
+    let refusal = lock(&sidecar, "").await.body.to_string();
+    assert!(refusal.contains("the longest ttl"), "{refusal}");
+    let status = call(&sidecar, "GET", "/v1/status", "").await;
+    for output in [refusal, status.body.to_string(), sidecar.log()] {
+        assert!(!output.contains("Disabled"), "{output}");
+    }
 }
 
 #[tokio::test]

@@ -2,7 +2,7 @@
 
 use std::{sync::Arc, time::Duration};
 
-use pawl_backends::redis::RECOVERY_PAUSE_NOTE;
+use pawl_backends::redis::{RECOVERY_PAUSE_NOTE, RECOVERY_PAUSE_TEST_ADVICE};
 use pawl_lock::{
     BackendError, Instant,
     backend::{BackendProfile, CallOutcome, ErrorCategory, RetryAdvice},
@@ -63,7 +63,11 @@ impl BackendClient {
 
         // A slot words the refusal of a pause without knowing its backend.
         if error.recovers_at().is_some() && self.profile.name == BackendProfile::REDIS.name {
-            error = Arc::new(Arc::unwrap_or_clone(error).with_note(RECOVERY_PAUSE_NOTE));
+            let mut noted = Arc::unwrap_or_clone(error).with_note(RECOVERY_PAUSE_NOTE);
+            if !self.shared.settings.borrow().is_from_operator {
+                noted = noted.with_note(RECOVERY_PAUSE_TEST_ADVICE);
+            }
+            error = Arc::new(noted);
         }
 
         let retry_after = self.retry_after(now, &error);

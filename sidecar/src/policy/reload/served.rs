@@ -70,7 +70,7 @@ impl ServedPolicies {
             let Some((reason, message)) = obstacle(&last.policy, next) else {
                 return true;
             };
-            let keeps_last = !last.is_removed && !next.is_from_operator;
+            let keeps_last = !last.is_removed && !next.settings.is_from_operator;
 
             let origin = &next.settings.origin;
             let file = origin.file.clone();
@@ -129,7 +129,7 @@ fn obstacle(last: &LoadedPolicy, next: &LoadedPolicy) -> Option<(&'static str, S
     if old.has_same_location(new) {
         return None;
     }
-    if next.is_from_operator {
+    if next.settings.is_from_operator {
         let message = "the policy has moved, and leases at its old location have not expired yet";
         return Some((reasons::HELD_BACK, message.to_owned()));
     }
