@@ -434,20 +434,39 @@ paths:
         Reads the backend, and changes nothing. Only keys that the policy allows are listed. A key that is held throughout
         is on at least one page, and may be on several. After 400 for a cursor, start again without one.
       parameters:
-        - name: prefix
-          in: query
-          description: The text that the keys start with, at most 253 bytes. It is not a pattern.
-          schema: { type: string, maxLength: 253 }
-        - name: cursor
-          in: query
-          description: The `nextCursor` of the previous page. It is valid only at that sidecar, and with the same prefix.
-          schema: { type: string }
+        - $ref: "#/components/parameters/prefix"
+        - $ref: "#/components/parameters/cursor"
       responses:
         "200":
           description: One page.
           content:
             application/json:
               schema: { $ref: "#/components/schemas/HeldKeys" }
+        "400": { $ref: "#/components/responses/BadRequest" }
+        "401": { $ref: "#/components/responses/Unauthorized" }
+        "404": { $ref: "#/components/responses/NoPolicy" }
+        "429": { $ref: "#/components/responses/TooMany" }
+        "503": { $ref: "#/components/responses/Unavailable" }
+        "4XX": { $ref: "#/components/responses/Refused" }
+        "5XX": { $ref: "#/components/responses/Refused" }
+
+  /v1/marks/{policy}:
+    parameters:
+      - $ref: "#/components/parameters/policy"
+    get:
+      operationId: listMarks
+      tags: [locks]
+      summary: List the finished jobs, in pages
+      description: As `GET /v1/keys/{policy}`, for the keys whose mark has an occurrence that counts as done.
+      parameters:
+        - $ref: "#/components/parameters/prefix"
+        - $ref: "#/components/parameters/cursor"
+      responses:
+        "200":
+          description: One page.
+          content:
+            application/json:
+              schema: { $ref: "#/components/schemas/MarkedKeys" }
         "400": { $ref: "#/components/responses/BadRequest" }
         "401": { $ref: "#/components/responses/Unauthorized" }
         "404": { $ref: "#/components/responses/NoPolicy" }
@@ -590,6 +609,16 @@ components:
       required: false
       description: Limits the lists and the counts to this key and its permits. It is encoded as in a path, so a space is `%20`.
       schema: { $ref: "#/components/schemas/Key" }
+    prefix:
+      name: prefix
+      in: query
+      description: The text that the keys start with, at most 253 bytes. It is not a pattern.
+      schema: { type: string, maxLength: 253 }
+    cursor:
+      name: cursor
+      in: query
+      description: The `nextCursor` of the previous page. It is valid only at that sidecar, and for the same list and prefix.
+      schema: { type: string }
     idempotencyKey:
       name: Idempotency-Key
       in: header
@@ -987,6 +1016,33 @@ components:
           description: >-
             `recovering` on the last page during a recovery pause. A key that is not listed may then have a holder that the
             backend has lost.
+          type: string
+        retryAfterMs: { description: How long that pause still lasts., type: integer, minimum: 0 }
+        nextCursor:
+          description: The `cursor` of the next page. Absent on the last one.
+          type: string
+    MarkedKeys:
+      type: object
+      additionalProperties: true
+      required: [policy, keys]
+      properties:
+        policy: { $ref: "#/components/schemas/PolicyName" }
+        keys:
+          description: Sorted within the page. It may be empty although another page follows.
+          type: array
+          items:
+            type: object
+            additionalProperties: true
+            required: [key]
+            properties:
+              key: { $ref: "#/components/schemas/Key" }
+              done: { description: "Whether `lastSuccess` still counts as done. If not, only older runs do.", type: boolean }
+              lastSuccess: { $ref: "#/components/schemas/Success" }
+              error:
+                description: Why the key's stored value cannot be read. The other fields are then absent.
+                type: string
+        reason:
+          description: "`recovering` on the last page during a recovery pause. The backend may then have lost marks."
           type: string
         retryAfterMs: { description: How long that pause still lasts., type: integer, minimum: 0 }
         nextCursor:

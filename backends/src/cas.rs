@@ -29,7 +29,7 @@ use pawl_lock::{
         ReleaseResponse, RenewRequest, RenewResponse, SafetyClass, status_reasons,
     },
     breaks::{BreakWrite, BreakableHold},
-    mark::{Mark, MarkRequest, MarkResponse},
+    mark::{ListedMark, Mark, MarkRequest, MarkResponse},
     record::{
         CapacityError, HeartbeatQuery, RecordCodec as _, RecordParseError, RecordUpdate,
         RecordVersion, WallClockBounds,
@@ -497,8 +497,16 @@ impl<S: Store> Backend for CasBackend<S> {
         &self,
         prefix: &KeyPrefix,
         cursor: Option<&str>,
-    ) -> Result<KeyPage, BackendError> {
-        self.list_records(prefix, cursor).await
+    ) -> Result<KeyPage<KeyInspection>, BackendError> {
+        self.list_held_records(prefix, cursor).await
+    }
+
+    async fn list_marks(
+        &self,
+        prefix: &KeyPrefix,
+        cursor: Option<&str>,
+    ) -> Result<KeyPage<ListedMark>, BackendError> {
+        self.list_marked_records(prefix, cursor).await
     }
 
     async fn read_mark(

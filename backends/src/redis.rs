@@ -57,7 +57,7 @@ use pawl_lock::{
     },
     breaks::{BreakWrite, BreakableHold},
     lease::LockMode,
-    mark::{Mark, MarkRequest, MarkResponse},
+    mark::{ListedMark, Mark, MarkRequest, MarkResponse},
 };
 
 use super::{
@@ -93,7 +93,7 @@ mod renewals;
 mod repeated;
 mod replicas;
 pub mod reply;
-mod scan;
+pub(super) mod scan;
 pub mod scripts;
 mod visits;
 
@@ -467,10 +467,22 @@ impl Backend for RedisBackend {
         &self,
         prefix: &KeyPrefix,
         cursor: Option<&str>,
-    ) -> Result<KeyPage, BackendError> {
+    ) -> Result<KeyPage<KeyInspection>, BackendError> {
         let call = self
             .manager
-            .call(|connection| async move { self.list_page(&connection, prefix, cursor).await });
+            .call(|connection| async move { self.list_held(&connection, prefix, cursor).await });
+        Ok(call.await?.response)
+    }
+
+    async fn list_marks(
+        &self,
+        prefix: &KeyPrefix,
+        cursor: Option<&str>,
+    ) -> Result<KeyPage<ListedMark>, BackendError> {
+        let call = self.manager.call(|connection| async move {
+            let page = self.scripts.list_page(&connection, prefix, cursor).await?;
+            Ok(page.filter_map(|_, mark: Option<ListedMark>| mark))
+        });
         Ok(call.await?.response)
     }
 

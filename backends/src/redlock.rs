@@ -43,7 +43,7 @@ use pawl_lock::{
         ReleaseResponse, RenewRequest, RenewResponse,
     },
     breaks::{BreakWrite, BreakableHold},
-    mark::{Mark, MarkRequest, MarkResponse},
+    mark::{ListedMark, Mark, MarkRequest, MarkResponse},
     quorum::Quorum,
 };
 
@@ -195,9 +195,18 @@ impl Backend for RedlockBackend {
         &self,
         prefix: &KeyPrefix,
         cursor: Option<&str>,
-    ) -> Result<KeyPage, BackendError> {
+    ) -> Result<KeyPage<KeyInspection>, BackendError> {
         self.nodes.ensure_connected().await;
-        list::next_page(&self.nodes, prefix, cursor).await
+        list::held_keys(&self.nodes, prefix, cursor).await
+    }
+
+    async fn list_marks(
+        &self,
+        prefix: &KeyPrefix,
+        cursor: Option<&str>,
+    ) -> Result<KeyPage<ListedMark>, BackendError> {
+        self.nodes.ensure_connected().await;
+        list::marked_keys(&self.nodes, prefix, cursor).await
     }
 
     async fn read_mark(

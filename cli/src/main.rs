@@ -102,11 +102,26 @@ fn execute(subcommand: CliCommand) -> Result<u8, CliError> {
             (Some(count), None) => who::who_has_permits(&options, &key, count)?,
             (None, None) => who::who(&options, &key)?,
         },
-        CliCommand::List { key, all, options } => {
+        CliCommand::List {
+            key,
+            all,
+            done,
+            json,
+            mut options,
+        } => {
+            if json {
+                options.output = show::OutputFormat::Json;
+            }
+
             let invalid = |error| CliError::Usage(format!("invalid value for '[KEY]': {error}"));
-            if all {
+            if all || done {
                 let prefix = key.unwrap_or_default().parse().map_err(invalid)?;
-                list_all::list_all(&options, &prefix)?;
+                let list = if all {
+                    list_all::list_held
+                } else {
+                    list_all::list_done
+                };
+                list(&options, &prefix)?;
             } else {
                 let key = key.as_deref().map(args::parse_any_key).transpose();
                 list::list(&options, key.map_err(invalid)?.as_ref())?;

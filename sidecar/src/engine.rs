@@ -55,10 +55,7 @@ use tokio::sync::Semaphore;
 
 pub use driver::EngineTaskError;
 pub use error::{EngineError, FieldError, LimitKind, OverloadCause};
-pub use inspect::{
-    list_keys::{HeldKey, HeldKeys},
-    policy_status::{Pause, PolicyStatus},
-};
+pub use inspect::policy_status::{Pause, PolicyStatus};
 pub use key_info::{
     HolderInfo, KeyInfo, KeySummary, LeaseSummary, PolicyView, SignOfLife, WaiterSummary,
 };

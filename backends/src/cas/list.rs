@@ -1,4 +1,4 @@
-//! Lists the keys that have holds.
+//! Lists the keys that have holds or a mark.
 //!
 //! A page of the store may be an old snapshot. Its records are therefore neither cached nor
 //! observed, because that could make a hold of this process look lost.
@@ -8,7 +8,8 @@ use std::collections::BTreeSet;
 use futures::{StreamExt as _, TryStreamExt as _, stream};
 use pawl_lock::{
     BackendError, Key, KeyPrefix,
-    backend::{KeyPage, ListedKey},
+    backend::{KeyInspection, KeyPage, ListedKey},
+    mark::ListedMark,
     record::{Claim, LockRecord, heartbeat::HeartbeatId},
 };
 
@@ -21,58 +22,28 @@ use super::{
 
 impl<S: Store> CasBackend<S> {
     /// Implements [`pawl_lock::Backend::list_keys`].
-    pub(super) async fn list_records(
+    pub(super) async fn list_held_records(
         &self,
         prefix: &KeyPrefix,
         cursor: Option<&str>,
-    ) -> Result<KeyPage, BackendError> {
-        let page = self.store.list_quickly(cursor.map(String::from)).await?;
+    ) -> Result<KeyPage<KeyInspection>, BackendError> {
+        let page = self.list_records(prefix, cursor).await?;
+        let page = page.filter_map(|_, record| {
+            let is_held = record.claims.iter().any(Claim::is_held);
+            is_held.then_some(record)
+        });
 
-        let mut keys = Vec::new();
-        let mut held = Vec::new();
-        for (name, stored) in page.records {
-            let key = match &name {
-                RecordName::Lock(key) if prefix.matches(key) => key.clone(),
-                _ => continue,
-            };
-            match RecordSnapshot::parse(&key, &stored) {
-                Ok(RecordSnapshot { record, .. }) if record.claims.iter().any(Claim::is_held) => {
-                    held.push((key, record));
-                }
-                Ok(_) => {}
-                Err(error) => {
-                    let inspection =
-                        Err(unreadable_record_error(&self.store.location(&name), &error));
-                    keys.push(ListedKey { key, inspection });
-                }
-            }
-        }
+        // Only grants depend on the floor.
+        let inspect = |key: &Key, record| self.local.inspect(key, record, self.decision_context(0));
+        let is_recovering = !page.keys.is_empty() && self.is_recovering().await?;
 
-        if !held.is_empty() {
-            keys.extend(self.inspect_records(held).await?);
-        }
-        Ok(KeyPage {
-            keys,
-            next_cursor: page.next_cursor,
-        })
-    }
-
-    /// Returns the state of each record, after reading the heartbeats that their holds refer to.
-    async fn inspect_records(
-        &self,
-        records: Vec<(Key, LockRecord)>,
-    ) -> Result<Vec<ListedKey>, BackendError> {
-        let is_recovering = self.is_recovering().await?;
-        let inspect = |key: &Key, record: LockRecord| {
-            // Only grants depend on the floor.
-            let context = self.decision_context(0);
-            self.local.inspect(key, record, context)
-        };
-
+        // The state of a hold depends on the heartbeat that it refers to.
         let mut heartbeats = BTreeSet::new();
-        for (key, record) in &records {
-            let (_, queries) = inspect(key, record.clone());
-            heartbeats.extend(queries.iter().map(|query| query.id));
+        for ListedKey { key, state } in &page.keys {
+            if let Ok(record) = state {
+                let (_, queries) = inspect(key, record.clone());
+                heartbeats.extend(queries.iter().map(|query| query.id));
+            }
         }
         stream::iter(heartbeats)
             .map(|id| self.read_heartbeat(id))
@@ -80,15 +51,46 @@ impl<S: Store> CasBackend<S> {
             .try_collect::<()>()
             .await?;
 
-        let listed = records.into_iter().map(|(key, record)| {
-            let (mut inspection, _) = inspect(&key, record);
+        Ok(page.filter_map(|key, record| {
+            let (mut inspection, _) = inspect(key, record);
             inspection.is_recovering = is_recovering;
-            ListedKey {
-                key,
-                inspection: Ok(inspection),
-            }
+            Some(inspection)
+        }))
+    }
+
+    /// Implements [`pawl_lock::Backend::list_marks`].
+    pub(super) async fn list_marked_records(
+        &self,
+        prefix: &KeyPrefix,
+        cursor: Option<&str>,
+    ) -> Result<KeyPage<ListedMark>, BackendError> {
+        let page = self.list_records(prefix, cursor).await?;
+        let (wall_ms, bounds) = (self.store.wall_clock_ms(), self.wall_bounds());
+        Ok(page.filter_map(|_, record| record.listed_mark(wall_ms, bounds)))
+    }
+
+    /// Returns a page of the lock records whose keys start with `prefix`.
+    async fn list_records(
+        &self,
+        prefix: &KeyPrefix,
+        cursor: Option<&str>,
+    ) -> Result<KeyPage<LockRecord>, BackendError> {
+        let page = self.store.list_quickly(cursor.map(String::from)).await?;
+
+        let keys = page.records.into_iter().filter_map(|(name, stored)| {
+            let key = match &name {
+                RecordName::Lock(key) if prefix.matches(key) => key.clone(),
+                _ => return None,
+            };
+            let state = RecordSnapshot::parse(&key, &stored)
+                .map(|snapshot| snapshot.record)
+                .map_err(|error| unreadable_record_error(&self.store.location(&name), &error));
+            Some(ListedKey { key, state })
         });
-        Ok(listed.collect())
+        Ok(KeyPage {
+            keys: keys.collect(),
+            next_cursor: page.next_cursor,
+        })
     }
 
     /// Reads another process's heartbeat. Unlike a query, this writes no placeholder if it is

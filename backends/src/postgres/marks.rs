@@ -5,7 +5,7 @@ use std::time::Duration;
 use pawl_lock::{
     BackendError, FencingToken, Key, Occurrence,
     mark::{
-        LastSuccess, MAX_OCCURRENCES, Mark, MarkChange, MarkRequest, MarkResponse,
+        LastSuccess, ListedMark, MAX_OCCURRENCES, Mark, MarkChange, MarkRequest, MarkResponse,
         OccurrenceDigest, burst_remaining,
     },
     name::percent,
@@ -20,13 +20,30 @@ use super::{
     key::{decode_owner, encode_owner},
 };
 
-/// A mark as the SQL function `inspect_mark` encodes it. Like the owner, the occurrence is
-/// percent-encoded.
+const INVALID_MARK: PostgresError = PostgresError::Protocol("invalid mark");
+
+/// A mark as the SQL function `inspect_mark` encodes it.
 #[derive(Deserialize)]
 struct EncodedMark {
     is_done: bool,
     count: usize,
     first_expiry_in_ms: u64,
+    #[serde(flatten)]
+    last_success: EncodedSuccess,
+}
+
+/// A mark in a [list](super::list).
+#[derive(Deserialize)]
+pub(super) struct EncodedListedMark {
+    /// The digest of its first entry, unless that has expired.
+    first: Option<String>,
+    #[serde(flatten)]
+    last_success: EncodedSuccess,
+}
+
+/// The newest run of a mark. Like the owner, the occurrence is percent-encoded.
+#[derive(Deserialize)]
+struct EncodedSuccess {
     occurrence: String,
     owner: String,
     token: u64,
@@ -35,20 +52,34 @@ struct EncodedMark {
 }
 
 impl EncodedMark {
-    fn decode(self) -> Option<Mark> {
+    fn decode(self) -> Result<Mark, PostgresError> {
         let first_expiry_in = Duration::from_millis(self.first_expiry_in_ms);
-        let age = Duration::from_millis(self.age_ms);
-        Some(Mark {
+        let last_success = self.last_success.decode().ok_or(INVALID_MARK)?;
+        Ok(Mark {
             is_done: self.is_done,
             occurrence_count: self.count,
-            last_success: LastSuccess {
-                occurrence: percent::decode(&self.occurrence).ok()?.parse().ok()?,
-                owner: decode_owner(&self.owner)?,
-                token: FencingToken::try_new(self.token).ok()?,
-                at_ms: self.at_ms,
-                age,
-            },
-            burst_remaining: burst_remaining(self.count, first_expiry_in, age),
+            burst_remaining: burst_remaining(self.count, first_expiry_in, last_success.age),
+            last_success,
+        })
+    }
+}
+
+impl EncodedListedMark {
+    pub(super) fn decode(self) -> Result<ListedMark, PostgresError> {
+        let last_success = self.last_success.decode().ok_or(INVALID_MARK)?;
+        let first = self.first.and_then(|digest| digest.parse().ok());
+        Ok(ListedMark::new(last_success, first))
+    }
+}
+
+impl EncodedSuccess {
+    fn decode(self) -> Option<LastSuccess> {
+        Some(LastSuccess {
+            occurrence: percent::decode(&self.occurrence).ok()?.parse().ok()?,
+            owner: decode_owner(&self.owner)?,
+            token: FencingToken::try_new(self.token).ok()?,
+            at_ms: self.at_ms,
+            age: Duration::from_millis(self.age_ms),
         })
     }
 }
@@ -64,12 +95,8 @@ impl Connection {
             .call_for_key(SqlCall::ReadMark, key, &[(&digest, Type::TEXT)])
             .await?;
 
-        let malformed = || {
-            self.context
-                .backend_error(PostgresError::Protocol("invalid mark"))
-        };
-        mark.map(|mark| mark.decode().ok_or_else(malformed))
-            .transpose()
+        let mark = mark.map(EncodedMark::decode).transpose();
+        mark.map_err(|error| self.context.backend_error(error))
     }
 
     pub(super) async fn change_mark(

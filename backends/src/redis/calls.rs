@@ -27,9 +27,9 @@ use super::{
 use crate::{Scope, sink::EventSink};
 
 // The suffixes of a lock's Redis keys.
-const HEAD_SUFFIX: &str = "";
+pub(super) const HEAD_SUFFIX: &str = "";
 const ENTRIES_SUFFIX: &str = ":e";
-const MARK_SUFFIX: &str = ":d";
+pub(super) const MARK_SUFFIX: &str = ":d";
 
 /// The suffix of the scope's floors, which are named like a Redis key of [`PROBE_KEY`].
 const FLOORS_SUFFIX: &str = ":f";

@@ -35,7 +35,7 @@ use pawl_lock::{
         ReleaseResponse, RenewRequest, RenewResponse, status_reasons,
     },
     breaks::{BreakWrite, BreakableHold},
-    mark::{Mark, MarkRequest, MarkResponse},
+    mark::{ListedMark, Mark, MarkRequest, MarkResponse},
 };
 use tokio::{
     sync::{Mutex as AsyncMutex, Notify},
@@ -398,8 +398,22 @@ impl Backend for RedisClusterBackend {
         &self,
         prefix: &KeyPrefix,
         cursor: Option<&str>,
-    ) -> Result<KeyPage, BackendError> {
-        self.list_primaries(prefix, cursor).await
+    ) -> Result<KeyPage<KeyInspection>, BackendError> {
+        self.list_primaries(cursor, |node, cursor| async move {
+            node.list_keys(prefix, cursor.as_deref()).await
+        })
+        .await
+    }
+
+    async fn list_marks(
+        &self,
+        prefix: &KeyPrefix,
+        cursor: Option<&str>,
+    ) -> Result<KeyPage<ListedMark>, BackendError> {
+        self.list_primaries(cursor, |node, cursor| async move {
+            node.list_marks(prefix, cursor.as_deref()).await
+        })
+        .await
     }
 
     async fn read_mark(

@@ -3,21 +3,22 @@
 //! `SCAN` returns every key that exists throughout, but may repeat one. Its cursor depends on a
 //! hash seed of the server's process, so ours also names that process: `RUN_ID.CURSOR`.
 
-use std::error::Error as _;
+use std::{error::Error as _, time::Duration};
 
 use pawl_lock::{
-    BackendError, Key, KeyPrefix,
+    BackendError, FencingToken, Key, KeyPrefix,
     backend::{ErrorCategory, KeyInspection, KeyPage, ListedKey, status_reasons},
+    mark::{LastSuccess, ListedMark},
 };
 use redis::{RedisError, Value};
 
 use super::{
     RedisBackend,
-    calls::ScriptClient,
+    calls::{HEAD_SUFFIX, MARK_SUFFIX, ScriptClient},
     connection::{RedisConnection, ScriptInvocation},
     errors::RedisBackendError,
-    reply::{parse_inspection, unexpected_reply},
-    scripts::{INSPECT_BATCH, SCAN},
+    reply::{parse_inspection, split_fields, unexpected_reply},
+    scripts::{INSPECT_BATCH, READ_MARK_BATCH, SCAN, Script},
 };
 
 /// About how many of the server's keys one page looks at, whoever they belong to.
@@ -26,9 +27,59 @@ const KEYS_PER_STEP: usize = 250;
 /// The cursor with which `SCAN` starts, and which it returns at the end.
 const FIRST_CURSOR: &str = "0";
 
+/// What a list reads of each key.
+pub(crate) trait ListedState: Sized + Send + 'static {
+    /// The suffix of the Redis keys that the list looks for.
+    const SUFFIX: &str;
+
+    /// Returns the script that reads the states of several keys.
+    fn script() -> &'static Script;
+
+    /// Parses the state of one key.
+    fn parse(text: &str) -> Option<Self>;
+}
+
+/// This ignores the recovery pause.
+impl ListedState for KeyInspection {
+    const SUFFIX: &str = HEAD_SUFFIX;
+
+    fn script() -> &'static Script {
+        &INSPECT_BATCH
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        parse_inspection(text)
+    }
+}
+
+impl ListedState for Option<ListedMark> {
+    const SUFFIX: &str = MARK_SUFFIX;
+
+    fn script() -> &'static Script {
+        &READ_MARK_BATCH
+    }
+
+    fn parse(text: &str) -> Option<Self> {
+        if text.is_empty() {
+            return Some(None);
+        }
+
+        let mut lines = text.split('\n');
+        let [token, since, age, digest] = split_fields(lines.next()?);
+        let last_success = LastSuccess {
+            owner: lines.next()?.parse().ok()?,
+            occurrence: lines.next()?.parse().ok()?,
+            token: FencingToken::try_new(token.parse().ok()?).ok()?,
+            at_ms: since.parse().ok()?,
+            age: Duration::from_millis(age.parse().ok()?),
+        };
+        Some(Some(ListedMark::new(last_success, digest.parse().ok())))
+    }
+}
+
 /// What one step of a scan has found.
 pub(crate) struct ScanStep {
-    /// The keys that may be held.
+    /// The keys that may belong in the list.
     pub(crate) keys: Vec<Key>,
     /// The cursor of the next step, or `None` if the scan is complete.
     pub(crate) next_cursor: Option<String>,
@@ -36,36 +87,47 @@ pub(crate) struct ScanStep {
 
 impl RedisBackend {
     /// Implements [`pawl_lock::Backend::list_keys`].
-    pub(super) async fn list_page(
+    pub(super) async fn list_held(
         &self,
         connection: &RedisConnection,
         prefix: &KeyPrefix,
         cursor: Option<&str>,
-    ) -> Result<KeyPage, BackendError> {
-        let step = self.scripts.scan(connection, prefix, cursor, KEYS_PER_STEP);
-        let ScanStep { keys, next_cursor } = step.await?;
-        let inspections = self.scripts.inspect_batch(connection, &keys).await?;
+    ) -> Result<KeyPage<KeyInspection>, BackendError> {
+        let page = self.scripts.list_page(connection, prefix, cursor).await?;
 
         // A new check of the pause would write.
         let is_recovering = self.recovery.is_known_to_last(connection);
-        let keys = keys.into_iter().zip(inspections).map(|(key, inspection)| {
-            let inspection = inspection.map(|inspection| KeyInspection {
+        Ok(page.filter_map(|_, inspection| {
+            Some(KeyInspection {
                 is_recovering,
                 ..inspection
-            });
-            ListedKey { key, inspection }
-        });
-        Ok(KeyPage {
-            keys: keys.collect(),
-            next_cursor,
-        })
+            })
+        }))
     }
 }
 
 impl ScriptClient {
-    /// Looks at about `count` of the server's keys, or at fewer if they have many holders or
-    /// waiters.
-    pub(crate) async fn scan(
+    /// Takes one step of a scan, and reads the states of the keys that it finds.
+    pub(super) async fn list_page<T: ListedState>(
+        &self,
+        connection: &RedisConnection,
+        prefix: &KeyPrefix,
+        cursor: Option<&str>,
+    ) -> Result<KeyPage<T>, BackendError> {
+        let step = self.scan::<T>(connection, prefix, cursor, KEYS_PER_STEP);
+        let ScanStep { keys, next_cursor } = step.await?;
+        let states = self.read_states(connection, &keys).await?;
+
+        let keys = keys.into_iter().zip(states);
+        Ok(KeyPage {
+            keys: keys.map(|(key, state)| ListedKey { key, state }).collect(),
+            next_cursor,
+        })
+    }
+
+    /// Looks at about `count` of the server's keys, or at fewer if they have many holders, waiters
+    /// or occurrences.
+    pub(crate) async fn scan<T: ListedState>(
         &self,
         connection: &RedisConnection,
         prefix: &KeyPrefix,
@@ -76,10 +138,11 @@ impl ScriptClient {
         let cursor = cursor.map_or(Some(FIRST_CURSOR), |it| it.strip_prefix(&process));
         let cursor = cursor.ok_or_else(BackendError::stale_cursor)?;
 
-        // Only the name of a head ends with a brace.
+        // No suffix has a brace, so the pattern matches no other kind of Redis key.
+        let end = format!("}}{}", T::SUFFIX);
         let start = escape_glob(&format!("{}{}", self.prefix, prefix.as_str()));
         let mut script = ScriptInvocation::new(&SCAN, 0);
-        script.arg(cursor).arg(format_args!("{start}*}}"));
+        script.arg(cursor).arg(format_args!("{start}*{end}"));
         script.arg(count);
 
         let reply = match connection.invoke(&script).await.map_err(explain_refusal)? {
@@ -91,24 +154,25 @@ impl ScriptClient {
         let next = next.ok_or_else(unexpected_reply)?;
 
         let names = reply[1..].iter().filter_map(as_text);
+        let key_of =
+            |name: &str| Key::try_new(name.strip_prefix(&self.prefix)?.strip_suffix(&end)?).ok();
         Ok(ScanStep {
-            keys: names.filter_map(|name| self.key_of_head(name)).collect(),
+            keys: names.filter_map(key_of).collect(),
             next_cursor: (next != FIRST_CURSOR).then(|| format!("{process}{next}")),
         })
     }
 
-    /// Returns the state of each key, or why its value cannot be read. It ignores the recovery
-    /// pause.
-    pub(crate) async fn inspect_batch(
+    /// Returns the state of each key, or why its value cannot be read.
+    pub(crate) async fn read_states<T: ListedState>(
         &self,
         connection: &RedisConnection,
         keys: &[Key],
-    ) -> Result<Vec<Result<KeyInspection, BackendError>>, BackendError> {
+    ) -> Result<Vec<Result<T, BackendError>>, BackendError> {
         if keys.is_empty() {
             return Ok(Vec::new());
         }
 
-        let mut script = ScriptInvocation::new(&INSPECT_BATCH, 0);
+        let mut script = ScriptInvocation::new(T::script(), 0);
         for key in keys {
             script.arg(format_args!("{}{key}}}", self.prefix));
         }
@@ -119,15 +183,10 @@ impl ScriptClient {
 
         let parse = |state| match as_text(state)? {
             "unreadable" => Some(Err(RedisBackendError::unknown_format().into())),
-            text => parse_inspection(text).map(Ok),
+            text => T::parse(text).map(Ok),
         };
-        let inspections: Option<_> = states.iter().map(parse).collect();
-        inspections.ok_or_else(unexpected_reply)
-    }
-
-    /// Returns the key whose head has this name, or `None` if no valid key has.
-    fn key_of_head(&self, name: &str) -> Option<Key> {
-        Key::try_new(name.strip_prefix(&self.prefix)?.strip_suffix('}')?).ok()
+        let states: Option<_> = states.iter().map(parse).collect();
+        states.ok_or_else(unexpected_reply)
     }
 }
 

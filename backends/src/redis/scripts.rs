@@ -187,7 +187,18 @@ pub static INSPECT_BATCH: LazyLock<Script> = script!(
     include_str!("scripts/inspect_batch.lua")
 );
 
-/// Takes one step of a scan for keys that may be held.
+/// Reads the marks of the keys of a list.
+pub static READ_MARK_BATCH: LazyLock<Script> = script!(
+    "#!lua flags=no-writes,allow-cross-slot-keys\n",
+    include_str!("scripts/prelude.lua"),
+    include_str!("scripts/clock.lua"),
+    include_str!("scripts/common.lua"),
+    include_str!("scripts/mark.lua"),
+    include_str!("scripts/mark_state.lua"),
+    include_str!("scripts/inspect_batch.lua")
+);
+
+/// Takes one step of a scan for keys that may be held, or that have a mark.
 pub static SCAN: LazyLock<Script> = script!(
     "#!lua flags=no-writes,allow-cross-slot-keys\n",
     include_str!("scripts/prelude.lua"),

@@ -1,8 +1,8 @@
-//! Lists the keys that may be held, by scanning all nodes side by side.
+//! Lists the keys that may be held or have a mark, by scanning all nodes side by side.
 //!
-//! A held key is on a majority of the nodes, so complete scans of any majority find it. A node that
-//! fails is left out from then on. The nodes scan in different orders, so a long list repeats keys.
-//! All nodes then report the states of the keys that any of them has found.
+//! A hold or a mark is on a majority of the nodes, so complete scans of any majority find it. A
+//! node that fails is left out from then on. The nodes scan in different orders, so a long list
+//! repeats keys. All nodes then report the states of the keys that any of them has found.
 
 use std::{
     collections::{BTreeMap, BTreeSet},
@@ -12,11 +12,13 @@ use std::{
 
 use pawl_lock::{
     BackendError, Key, KeyPrefix,
-    backend::{KeyPage, ListedKey},
+    backend::{KeyInspection, KeyPage, ListedKey},
+    mark::ListedMark,
 };
 use serde::{Deserialize, Serialize};
 
 use super::{nodes::NodeSet, queries::InspectionVotes};
+use crate::redis::scan::ListedState;
 
 /// About how many keys the scans of one page look at together. Each node reads their states in one
 /// script.
@@ -49,12 +51,70 @@ impl Cursor {
     }
 }
 
-/// Implements [`pawl_lock::Backend::list_keys`].
-pub(super) async fn next_page(
+/// The state of a key on one node, or why it cannot be read.
+type NodeState<T> = Result<T, BackendError>;
+
+/// Implements [`pawl_lock::Backend::list_keys`]. Each key has the state that a majority of the
+/// nodes reports.
+pub(super) async fn held_keys(
     nodes: &Arc<NodeSet>,
     prefix: &KeyPrefix,
     cursor: Option<&str>,
-) -> Result<KeyPage, BackendError> {
+) -> Result<KeyPage<KeyInspection>, BackendError> {
+    let (keys, next_cursor) = scan::<KeyInspection>(nodes, prefix, cursor).await?;
+
+    let is_decided = |votes: &InspectionVotes, pending| votes.is_decided(nodes.quorum, pending);
+    let votes = read_states(nodes, &keys, InspectionVotes::add, is_decided).await?;
+
+    // A key that still lacks a majority has a value that cannot be read.
+    let keys = keys.iter().zip(votes).map(|(key, votes)| ListedKey {
+        key: key.clone(),
+        state: votes.into_inspection(nodes),
+    });
+    Ok(KeyPage {
+        keys: keys.collect(),
+        next_cursor,
+    })
+}
+
+/// Implements [`pawl_lock::Backend::list_marks`]. As in [a read](super::marks::read), a mark on any
+/// node counts, so this waits for all of them.
+pub(super) async fn marked_keys(
+    nodes: &Arc<NodeSet>,
+    prefix: &KeyPrefix,
+    cursor: Option<&str>,
+) -> Result<KeyPage<ListedMark>, BackendError> {
+    let (keys, next_cursor) = scan::<Option<ListedMark>>(nodes, prefix, cursor).await?;
+
+    let add = |marks: &mut Vec<NodeState<ListedMark>>, state: NodeState<(Option<_>, _)>| {
+        marks.extend(state.map(|(mark, _)| mark).transpose());
+    };
+    let marks = read_states(nodes, &keys, add, |_, _| false).await?;
+
+    // The newest run wins, and an error is reported only if no node has a readable mark.
+    let rank = |state: &NodeState<ListedMark>| {
+        let mark = state.as_ref().ok()?;
+        Some((mark.last_success.token, mark.is_done))
+    };
+    let keys = keys.iter().zip(marks).filter_map(|(key, marks)| {
+        Some(ListedKey {
+            key: key.clone(),
+            state: marks.into_iter().max_by_key(rank)?,
+        })
+    });
+    Ok(KeyPage {
+        keys: keys.collect(),
+        next_cursor,
+    })
+}
+
+/// Takes one step of each node's scan. Returns the keys that any of them has found, and the next
+/// cursor.
+async fn scan<T: ListedState>(
+    nodes: &Arc<NodeSet>,
+    prefix: &KeyPrefix,
+    cursor: Option<&str>,
+) -> Result<(Arc<[Key]>, Option<String>), BackendError> {
     let cursor = Cursor::parse(cursor, nodes.quorum.nodes());
     let Cursor { running, complete } = cursor.ok_or_else(BackendError::stale_cursor)?;
 
@@ -69,7 +129,7 @@ pub(super) async fn next_page(
                 let cursor = cursor.as_deref();
                 nodes
                     .scripts
-                    .scan(&connection, &prefix, cursor, count)
+                    .scan::<T>(&connection, &prefix, cursor, count)
                     .await
             };
             (index, call.await)
@@ -102,53 +162,55 @@ pub(super) async fn next_page(
     }
 
     let is_last = next.running.is_empty();
-    Ok(KeyPage {
-        keys: inspect_keys(nodes, keys.into_iter().collect()).await?,
-        next_cursor: (!is_last).then(|| serde_json::json!(next).to_string()),
-    })
+    let next_cursor = (!is_last).then(|| serde_json::json!(next).to_string());
+    Ok((keys.into_iter().collect(), next_cursor))
 }
 
-/// Returns each key with the state that a majority of the nodes reports.
-async fn inspect_keys(
+/// Reads the keys on all nodes, and returns what `add` has collected of each key. It gets each
+/// state with the reason why its node may not vote, if there is one. The wait ends early once
+/// `is_decided`, which also gets the number of pending nodes, is true for all keys.
+async fn read_states<T: ListedState, V: Default>(
     nodes: &Arc<NodeSet>,
-    keys: Arc<[Key]>,
-) -> Result<Vec<ListedKey>, BackendError> {
+    keys: &Arc<[Key]>,
+    add: impl Fn(&mut V, NodeState<(T, Option<BackendError>)>),
+    is_decided: impl Fn(&V, usize) -> bool,
+) -> Result<Vec<V>, BackendError> {
     if keys.is_empty() {
         return Ok(Vec::new());
     }
 
     let timeout = nodes.config.timeout_without_ttl();
     let mut responses = nodes.broadcast(timeout + BATCH_ALLOWANCE, |nodes, index| {
-        let keys = Arc::clone(&keys);
+        let keys = Arc::clone(keys);
         async move {
             let call = async {
                 let connection = nodes.node(index).connection().await?;
-                let inspections = nodes.scripts.inspect_batch(&connection, &keys).await?;
-                Ok::<_, BackendError>((inspections, nodes.ineligibility(index, &connection)))
+                let states = nodes.scripts.read_states::<T>(&connection, &keys).await?;
+                Ok::<_, BackendError>((states, nodes.ineligibility(index, &connection)))
             };
             (index, call.await)
         }
     });
 
-    let mut votes: Vec<_> = keys.iter().map(|_| InspectionVotes::default()).collect();
+    let mut votes: Vec<_> = keys.iter().map(|_| V::default()).collect();
     let mut responded = 0;
     let mut errors = Vec::new();
     while let Some((_, response)) = responses.next().await {
         match response {
-            Ok((inspections, ineligibility)) => {
+            Ok((states, ineligibility)) => {
                 responded += 1;
                 if responded == nodes.quorum.majority() {
                     responses.reset_timeout(timeout);
                 }
-                for (key_votes, inspection) in votes.iter_mut().zip(inspections) {
-                    key_votes.add(inspection.map(|it| (it, ineligibility.clone())));
+                for (key_votes, state) in votes.iter_mut().zip(states) {
+                    add(key_votes, state.map(|it| (it, ineligibility.clone())));
                 }
             }
             Err(error) => errors.push(error),
         }
 
         let pending = responses.pending_count();
-        if votes.iter().all(|it| it.is_decided(nodes.quorum, pending)) {
+        if votes.iter().all(|it| is_decided(it, pending)) {
             break;
         }
     }
@@ -157,11 +219,5 @@ async fn inspect_keys(
     if !nodes.quorum.is_majority(responded) {
         return Err(nodes.quorum_error(responded, &errors));
     }
-
-    // A key that still lacks a majority has a value that cannot be read.
-    let listed = keys.iter().zip(votes).map(|(key, key_votes)| ListedKey {
-        key: key.clone(),
-        inspection: key_votes.into_inspection(nodes),
-    });
-    Ok(listed.collect())
+    Ok(votes)
 }

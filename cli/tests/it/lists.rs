@@ -1,4 +1,4 @@
-//! Long lists, and `pawl list --all`.
+//! Long lists, `pawl list --all` and `pawl list --done`.
 
 use std::{
     io::{BufRead as _, BufReader, Write as _},
@@ -239,4 +239,46 @@ fn a_missing_permission_is_not_retried() {
     let output = list_from(&[(503, problem), page(&[], None)], 69);
 
     assert!(output.contains("needs +scan"), "{output}");
+}
+
+#[test]
+fn done_lists_the_last_success_of_each_job_and_whether_it_counts() {
+    let (fixture, _sidecar) = CliFixture::with_sidecar();
+    for (name, key) in [
+        ("monday", "jobs/report"),
+        ("tuesday", "jobs/report"),
+        ("v1", "jobs/migrate"),
+        ("v2", "jobs/migrate"),
+        ("v1", "other"),
+    ] {
+        let options = format!("--owner ann --once-for {name} {key}");
+        fixture.run(&options, "true").assert_exit(0);
+    }
+    fixture
+        .pawl("forget --occurrence v2 jobs/migrate")
+        .assert_exit(0);
+    let _holder = fixture.start_holder("jobs/running", "");
+
+    let text = fixture.pawl("list --done jobs/").assert_exit(0);
+    let json = fixture.pawl("list --done -j jobs/").assert_exit(0);
+
+    let json: Value = json.parse().unwrap();
+    assert_eq!(json["keys"][0]["done"], false, "{json}");
+    let at = |row: usize| json["keys"][row]["lastSuccess"]["at"].as_str().unwrap();
+
+    assert!(text.contains("; keys with a mark: 2\n"), "{text}");
+    let rows = text.lines().skip(1).map(|row| {
+        let mut cells = Vec::from_iter(row.split_whitespace());
+        // The age depends on the machine's speed.
+        cells.remove(4);
+        cells
+    });
+    let expected = [
+        ["KEY", "OCCURRENCE", "DONE", "SUCCEEDED", "OWNER"],
+        ["jobs/migrate", "v2", "no", at(0), "ann"],
+        ["jobs/report", "tuesday", "yes", at(1), "ann"],
+    ];
+    assert_eq!(Vec::from_iter(rows), expected);
+
+    fixture.pawl("list --done --all").assert_exit(EXIT_USAGE);
 }

@@ -90,13 +90,13 @@ pub struct RecoveryPause {
     pub pending: bool,
 }
 
-/// The response to `GET /v1/keys/{policy}`.
+/// The response to `GET /v1/keys/{policy}` or `GET /v1/marks/{policy}`.
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct KeyPage<'a, Keys = Vec<ListedKey<'a>>> {
     /// The policy's name.
     pub policy: Text<'a>,
-    /// The [`ListedKey`]s. A page before the last can be empty.
+    /// The [`ListedKey`]s or [`MarkedKey`](crate::MarkedKey)s. A page before the last can be empty.
     pub keys: Keys,
     /// The cursor of the next page, unless this is the last.
     #[serde(skip_serializing_if = "Option::is_none")]

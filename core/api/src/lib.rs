@@ -20,7 +20,7 @@ pub use self::{
     lease::{Broken, Expiry, Grant, KeyToken, LeaseState, Loss, Queued},
     overview::{ListedHold, ListedLease, ListedWaiter, Overview, OverviewList},
     problem::Problem,
-    run::{Forgotten, RunState, Success},
+    run::{Forgotten, MarkedKey, RunState, Success},
     status::{Finding, PolicyStatus, RefusedFile, Status, StatusPause},
     timestamp::Timestamp,
 };

@@ -21,6 +21,23 @@ pub struct RunState<'a> {
     pub last_success: Option<Success<'a>>,
 }
 
+/// A key that has a mark. With an `error`, only its name is known.
+#[derive(Debug, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct MarkedKey<'a> {
+    /// The job's key.
+    pub key: Text<'a>,
+    /// Whether its newest run still counts as done.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub done: Option<bool>,
+    /// That run.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub last_success: Option<Success<'a>>,
+    /// Why the mark cannot be read.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub error: Option<Text<'a>>,
+}
+
 /// A successful run. Only its name is known, unless it is the newest of its key.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]

@@ -38,7 +38,7 @@ pub use reason::{BusyReason, Vacancy};
 use crate::{
     breaks::{BreakWrite, BreakableHold},
     lease::{LockMode, QueueOrder},
-    mark::{Mark, MarkRequest, MarkResponse},
+    mark::{ListedMark, Mark, MarkRequest, MarkResponse},
     name::{HoldId, Key, KeyPrefix, Occurrence, Owner},
     time::{Instant, Ttl},
     token::BackendToken,
@@ -113,7 +113,15 @@ pub trait Backend: Send + Sync + 'static {
         &self,
         prefix: &KeyPrefix,
         cursor: Option<&str>,
-    ) -> Result<KeyPage, BackendError>;
+    ) -> Result<KeyPage<KeyInspection>, BackendError>;
+
+    /// Like [`Self::list_keys`], for the keys that have a [mark](crate::mark) with an occurrence
+    /// that has not expired.
+    async fn list_marks(
+        &self,
+        prefix: &KeyPrefix,
+        cursor: Option<&str>,
+    ) -> Result<KeyPage<ListedMark>, BackendError>;
 
     /// Returns the key's [mark](crate::mark), which says whether `occurrence` is done. Returns
     /// `None` if the key has no mark, or if all of its occurrences have expired. The result

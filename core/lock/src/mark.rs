@@ -83,6 +83,26 @@ pub struct LastSuccess {
     pub age: Duration,
 }
 
+/// A key's mark, as returned by [`Backend::list_marks`](crate::Backend::list_marks).
+#[derive(Clone, PartialEq, Eq, Debug)]
+pub struct ListedMark {
+    /// The newest run.
+    pub last_success: LastSuccess,
+    /// Whether that run still counts as done. If it has expired or was forgotten, only older ones
+    /// do.
+    pub is_done: bool,
+}
+
+impl ListedMark {
+    /// Describes a mark, given the digest of its first entry if that has not expired.
+    pub fn new(last_success: LastSuccess, first: Option<OccurrenceDigest>) -> Self {
+        Self {
+            is_done: first == Some(OccurrenceDigest::of(&last_success.occurrence)),
+            last_success,
+        }
+    }
+}
+
 /// The request for [`Backend::change_mark`](crate::Backend::change_mark).
 #[derive(Clone, PartialEq, Eq, Debug)]
 pub struct MarkRequest {

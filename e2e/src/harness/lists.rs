@@ -6,6 +6,7 @@ use futures::{StreamExt as _, stream};
 use pawl_lock::{
     BackendError,
     backend::{KeyInspection, KeyPage},
+    mark::ListedMark,
 };
 
 use super::{
@@ -27,7 +28,7 @@ impl BackendHandle {
         &self,
         prefix: &str,
         cursor: Option<&str>,
-    ) -> Result<KeyPage, BackendError> {
+    ) -> Result<KeyPage<KeyInspection>, BackendError> {
         let prefix = prefix.parse().expect("a valid prefix");
         self.backend.list_keys(&prefix, cursor).await
     }
@@ -36,7 +37,7 @@ impl BackendHandle {
     ///
     /// # Panics
     /// If that fails, or takes longer than a call of a default policy may.
-    pub async fn list_page_in_time(&self, cursor: Option<&str>) -> KeyPage {
+    pub async fn list_page_in_time(&self, cursor: Option<&str>) -> KeyPage<KeyInspection> {
         let page = tokio::time::timeout(CALL_TIMEOUT, self.list_page("", cursor)).await;
         let page = page.expect("a page should fit into a call");
         page.expect("the page should be listed")
@@ -75,23 +76,35 @@ impl BackendHandle {
 
     /// Returns the state of each held key that starts with `prefix`, and can be read.
     pub async fn list_held(&self, prefix: &str) -> BTreeMap<String, KeyInspection> {
-        let mut held = BTreeMap::new();
-        let mut cursor = None;
-        loop {
-            let page =
-                expect_response("list_keys", self.list_page(prefix, cursor.as_deref())).await;
-            for listed in page.keys {
-                if let Ok(inspection) = listed.inspection
-                    && !inspection.holders.is_empty()
-                {
-                    held.insert(listed.key.to_string(), inspection);
-                }
-            }
+        let mut held = read_all_pages(async |cursor| self.list_page(prefix, cursor).await).await;
+        held.retain(|_, inspection| !inspection.holders.is_empty());
+        held
+    }
 
-            cursor = page.next_cursor;
-            if cursor.is_none() {
-                return held;
-            }
+    /// Returns the mark of each key that starts with `prefix`, and can be read.
+    ///
+    /// # Panics
+    /// If the prefix is invalid, or a page fails.
+    pub async fn list_marks(&self, prefix: &str) -> BTreeMap<String, ListedMark> {
+        let prefix = prefix.parse().expect("a valid prefix");
+        read_all_pages(async |cursor| self.backend.list_marks(&prefix, cursor).await).await
+    }
+}
+
+/// Returns the states that can be read on all pages of a list, by their keys.
+async fn read_all_pages<T>(
+    list: impl AsyncFn(Option<&str>) -> Result<KeyPage<T>, BackendError>,
+) -> BTreeMap<String, T> {
+    let mut states = BTreeMap::new();
+    let mut cursor = None;
+    loop {
+        let page = expect_response("a list", list(cursor.as_deref())).await;
+        let keys = page.keys.into_iter();
+        states.extend(keys.filter_map(|it| Some((it.key.to_string(), it.state.ok()?))));
+
+        cursor = page.next_cursor;
+        if cursor.is_none() {
+            return states;
         }
     }
 }

@@ -129,7 +129,8 @@ fn call_handler(
                 key,
             ))
         }
-        ApiVerb::ListKeys => keys::list(api, policy()?, query::parse(request.query)?),
+        ApiVerb::ListKeys => keys::list_held(api, policy()?, query::parse(request.query)?),
+        ApiVerb::ListMarks => keys::list_marks(api, policy()?, query::parse(request.query)?),
         ApiVerb::Break => lock::break_lease(api, policy()?, key()?, request.json()?),
         ApiVerb::GetLease => lease::get(api, &lease()?).map(NextStep::Respond),
         ApiVerb::Renew => lease::renew(api, lease()?, request.json()?, idempotency_key()?),

@@ -114,7 +114,7 @@ pub struct ListQuery {
     pub(super) key: Option<Key>,
 }
 
-/// The query of a list of the held keys of all sidecars.
+/// The query of a list of the held keys of all sidecars, or of the marks.
 #[derive(Debug, Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 pub struct KeysQuery {

@@ -1,4 +1,4 @@
-//! `GET /v1/keys/{policy}`, which lists the held keys of all sidecars in pages.
+//! Lists the held keys of all sidecars, or the keys with a mark, in pages.
 //!
 //! A backend's cursor can name a key that the policy does not allow, and becomes part of a request
 //! to the server. Callers therefore get it encrypted, and can neither read nor forge one.
@@ -7,12 +7,17 @@ use std::{rc::Rc, sync::LazyLock};
 
 use aws_lc_rs::aead::{AES_256_GCM, Aad, NONCE_LEN, Nonce, RandomizedNonceKey};
 use base64::{Engine as _, prelude::BASE64_URL_SAFE_NO_PAD};
-use pawl_lock::BackendError;
+use pawl_lock::{BackendError, KeyPrefix, backend::KeyPage};
 
 use super::{
-    ApiState, error::ApiError, fields::KeysQuery, response::Response, step::NextStep, view,
+    ApiState,
+    error::ApiError,
+    fields::KeysQuery,
+    response::Response,
+    step::NextStep,
+    view::{self, ListedState},
 };
-use crate::engine::{EngineError, Policy};
+use crate::engine::{Engine, EngineError, Policy};
 
 /// The key of all cursors, which therefore end with the process.
 static CURSOR_KEY: LazyLock<RandomizedNonceKey> = LazyLock::new(|| {
@@ -28,14 +33,42 @@ const STALE_CURSOR: ApiError = ApiError::InvalidParameter(
      page, so the list could miss some keys; start it again",
 );
 
-/// Returns one page of the keys that start with the prefix.
-pub(super) fn list(
+/// `GET /v1/keys/{policy}`: returns one page of the held keys.
+pub(super) fn list_held(
     api: &ApiState,
     policy: Rc<Policy>,
+    query: KeysQuery,
+) -> Result<NextStep, ApiError> {
+    list(api, "keys", policy, query, Engine::list_keys)
+}
+
+/// `GET /v1/marks/{policy}`: returns one page of the keys that have a mark.
+pub(super) fn list_marks(
+    api: &ApiState,
+    policy: Rc<Policy>,
+    query: KeysQuery,
+) -> Result<NextStep, ApiError> {
+    list(api, "marks", policy, query, Engine::list_marks)
+}
+
+/// Returns one page of the keys that start with the prefix, which `read` gets from the engine. A
+/// cursor is valid only for the list with the same `name`.
+fn list<T: ListedState>(
+    api: &ApiState,
+    name: &str,
+    policy: Rc<Policy>,
     KeysQuery { prefix, cursor }: KeysQuery,
+    read: impl AsyncFnOnce(
+        &Engine,
+        &Policy,
+        &KeyPrefix,
+        Option<String>,
+    ) -> Result<KeyPage<T>, EngineError>
+    + 'static,
 ) -> Result<NextStep, ApiError> {
     let prefix = prefix.unwrap_or_default();
     let list_id = [
+        name,
         policy.name().as_str(),
         policy.backend_name(),
         prefix.as_str(),
@@ -48,8 +81,8 @@ pub(super) fn list(
     let large_response = api.limits.key_page();
     Ok(NextStep::Cancellable(Box::pin(async move {
         let large_response_permit = Some(large_response.await?);
-        let page = engine.list_keys(&policy, &prefix, cursor).await;
-        let page = page.map_err(explain_stale_cursor)?;
+        let page = read(&engine, &policy, &prefix, cursor).await;
+        let mut page = page.map_err(explain_stale_cursor)?;
 
         let pause = match page.next_cursor {
             Some(_) => None,
@@ -57,15 +90,8 @@ pub(super) fn list(
         };
         let pause = pause.map(|pause| view::recovery_pause(pause, engine.clock()));
 
-        let next_cursor = page.next_cursor.map(|next| seal_cursor(&list_id, next));
-        let now = engine.clock().wall();
-        let body = view::render_keys(
-            policy.name(),
-            &page.keys,
-            next_cursor.as_deref(),
-            pause,
-            now,
-        );
+        page.next_cursor = page.next_cursor.map(|next| seal_cursor(&list_id, next));
+        let body = view::render_page(policy.name(), &page, pause, engine.clock().wall());
         Ok(Response {
             large_response_permit,
             ..Response::json(body)

@@ -95,6 +95,7 @@ impl ApiLimits {
             ApiVerb::Inspect
             | ApiVerb::InspectRun
             | ApiVerb::ListKeys
+            | ApiVerb::ListMarks
             | ApiVerb::Overview
             | ApiVerb::OverviewOfAll
             | ApiVerb::Status

@@ -29,6 +29,8 @@ pub enum ApiVerb {
     OverviewOfAll,
     /// List the keys of a policy that any sidecar holds.
     ListKeys,
+    /// List the keys of a policy that have a mark.
+    ListMarks,
     /// End the lease that holds a key with a given token.
     Break,
     /// Get the state of a lease.
@@ -99,6 +101,7 @@ impl ApiVerb {
                 | Self::InspectRun
                 | Self::Forget
                 | Self::ListKeys
+                | Self::ListMarks
                 | Self::Overview
                 | Self::OverviewOfAll
         )
@@ -109,8 +112,8 @@ impl<'a> Route<'a> {
     /// Matches a path against the API's patterns. Returns `None` if the path is unknown.
     pub fn parse(method: &str, path: &'a str) -> Option<Self> {
         use ApiVerb::{
-            Acquire, AcquireMultiple, Break, Forget, GetLease, Inspect, InspectRun, ListKeys, Once,
-            Overview, OverviewOfAll, Release, Renew, Version, WatchLease,
+            Acquire, AcquireMultiple, Break, Forget, GetLease, Inspect, InspectRun, ListKeys,
+            ListMarks, Once, Overview, OverviewOfAll, Release, Renew, Version, WatchLease,
         };
 
         let mut segments = path.strip_prefix("/v1/")?.splitn(3, '/');
@@ -139,6 +142,7 @@ impl<'a> Route<'a> {
                 &[("GET", Inspect), ("POST", Acquire)],
             ),
             ("keys", None) => ("/v1/keys/{policy}", &[("GET", ListKeys)]),
+            ("marks", None) => ("/v1/marks/{policy}", &[("GET", ListMarks)]),
             ("once", Some(_)) => (
                 "/v1/once/{policy}/{key}",
                 &[("GET", InspectRun), ("POST", Once), ("DELETE", Forget)],

@@ -4,23 +4,23 @@ use std::time::Duration;
 
 use pawl_api::{
     Broken, Expiry, Grant, Holder, KeyPage, KeyState, KeyToken, LazyList, LeaseState, ListedHold,
-    ListedKey, ListedLease, ListedWaiter, Loss, Overview, OverviewList, RecoveryPause, RunState,
-    Success, Timestamp,
+    ListedKey, ListedLease, ListedWaiter, Loss, MarkedKey, Overview, OverviewList, RecoveryPause,
+    RunState, Success, Timestamp,
 };
 use pawl_kit::clock::{Clock, WallTime};
 use pawl_lock::{
     BackendError, FencingToken, Instant, Key, LossReason, Occurrence, PolicyName,
-    backend::BusyReason,
+    backend::{self, BusyReason},
     breaks::BrokenLease,
     lease::RenewMode,
-    mark::{LastSuccess, Mark},
+    mark::{LastSuccess, ListedMark, Mark},
 };
 use serde::Serialize;
 
 use super::error::loss_detail;
 use crate::engine::{
-    EngineError, HeldKey, HolderInfo, KeyGrant, KeyInfo, KeySummary, LeaseInfo, LeaseSummary,
-    Pause, PolicyView, SignOfLife, WaiterSummary,
+    EngineError, HolderInfo, KeyGrant, KeyInfo, KeySummary, LeaseInfo, LeaseSummary, Pause,
+    PolicyView, SignOfLife, WaiterSummary,
 };
 
 /// The initial size of a body's buffer, in bytes. A grant usually fits.
@@ -150,44 +150,63 @@ pub(super) fn render_key(
     })
 }
 
-/// Renders a page of the keys that any sidecar holds.
-pub(super) fn render_keys(
+/// The state of a key in a list.
+pub(super) trait ListedState: Sized {
+    /// Describes a key with this state, or with the error that hides it.
+    fn view(listed: &backend::ListedKey<Self>, now: WallTime) -> impl Serialize;
+}
+
+/// Renders a page of a list, whose cursor has been encrypted.
+pub(super) fn render_page<T: ListedState>(
     policy: &PolicyName,
-    keys: &[HeldKey],
-    next_cursor: Option<&str>,
+    page: &backend::KeyPage<T>,
     pause: Option<RecoveryPause>,
     now: WallTime,
 ) -> Vec<u8> {
     to_json(&KeyPage {
         policy: policy.as_str().into(),
-        keys: LazyList(keys.iter().map(|held| listed_key(held, now))),
-        next_cursor: next_cursor.map(Into::into),
+        keys: LazyList(page.keys.iter().map(|listed| T::view(listed, now))),
+        next_cursor: page.next_cursor.as_deref().map(Into::into),
         reason: pause.map(|_| BusyReason::Recovering.as_str().into()),
         pause,
     })
 }
 
-fn listed_key(held: &HeldKey, now: WallTime) -> ListedKey<'_> {
-    let key = held.key.as_str().into();
-    match &held.state {
-        Ok(info) => ListedKey {
-            key,
-            reason: info.reason.map(|reason| reason.as_str().into()),
-            confirmed: Some(info.is_certain),
-            waiting_sidecars: Some(info.waiters),
-            holders: Some(
-                info.holders
-                    .iter()
-                    .map(|it| dated_holder(it, now))
-                    .collect(),
-            ),
-            error: None,
-        },
-        Err(error) => ListedKey {
-            key,
-            error: Some(error.to_string().into()),
-            ..ListedKey::default()
-        },
+impl ListedState for ListedMark {
+    fn view(listed: &backend::ListedKey<Self>, _: WallTime) -> impl Serialize {
+        let mark = listed.state.as_ref();
+        MarkedKey {
+            key: listed.key.as_str().into(),
+            done: mark.ok().map(|mark| mark.is_done),
+            last_success: mark.ok().map(|mark| success(&mark.last_success)),
+            error: mark.err().map(|error| error.to_string().into()),
+        }
+    }
+}
+
+impl ListedState for KeyInfo {
+    fn view(held: &backend::ListedKey<Self>, now: WallTime) -> impl Serialize {
+        let key = held.key.as_str().into();
+        match &held.state {
+            Ok(info) => ListedKey {
+                key,
+                reason: info.reason.map(|reason| reason.as_str().into()),
+                confirmed: Some(info.is_certain),
+                waiting_sidecars: Some(info.waiters),
+                holders: Some(
+                    info.holders
+                        .iter()
+                        .map(|it| dated_holder(it, now))
+                        .collect(),
+                ),
+                error: None,
+            },
+            Err(error) => ListedKey {
+                key,
+                error: Some(error.to_string().into()),
+                ..ListedKey::default()
+            },
+        }
     }
 }
 

@@ -16,7 +16,7 @@ pub(super) mod client;
 mod errors;
 pub(super) mod executor;
 mod in_flight;
-mod queries;
+pub(super) mod queries;
 mod queues;
 mod renewal_window;
 pub(super) mod usage;

@@ -1,4 +1,4 @@
-//! The list of the held keys of all sidecars.
+//! The lists of the held keys of all sidecars, and of the marks.
 
 use pawl_fixtures::sidecar::{DEFAULT_POLICY, TestSidecar};
 use serde_json::{Value, json};
@@ -51,6 +51,26 @@ fn a_list_has_only_the_keys_that_its_policy_allows() {
 }
 
 #[test]
+fn a_list_has_only_the_marks_that_its_policy_allows() {
+    let sidecar = start_with_shared_keys();
+    for key in ["payroll/ann", "shop/1"] {
+        let body = r#"{"occurrence":"monday","owner":"bob"}"#;
+        let grant = sidecar.call("POST", &format!("/v1/once/all/{key}"), body);
+        let id = grant.json()["leaseId"].take();
+        let path = format!("/v1/leases/{}?done=true", id.as_str().unwrap());
+        assert_eq!(sidecar.call("DELETE", &path, "").status, 204);
+    }
+
+    let page = sidecar.call("GET", "/v1/marks/shop", "").json();
+
+    assert_eq!(key_names(&page), ["shop/1"]);
+    let job = &page["keys"][0];
+    assert_eq!(job["done"], true);
+    assert_eq!(job["lastSuccess"]["occurrence"], "monday");
+    assert_eq!(job["lastSuccess"]["owner"], "bob");
+}
+
+#[test]
 fn pages_have_each_key_and_a_cursor_fits_only_its_own_list() {
     let sidecar = start_with_shared_keys();
     hold_keys(&sidecar, "all", "shop/", 2_100);
@@ -76,6 +96,8 @@ fn pages_have_each_key_and_a_cursor_fits_only_its_own_list() {
     ] {
         assert_eq!(get(&sidecar, &path)["code"], "invalid_parameter", "{path}");
     }
+    let marks = format!("/v1/marks/all?prefix=shop&cursor={cursor}");
+    assert_eq!(sidecar.call("GET", &marks, "").status, 400);
 }
 
 #[test]

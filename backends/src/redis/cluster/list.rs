@@ -6,18 +6,21 @@
 
 use std::sync::Arc;
 
-use pawl_lock::{Backend as _, BackendError, KeyPrefix, backend::KeyPage};
+use pawl_lock::{BackendError, backend::KeyPage};
 
 use super::RedisClusterBackend;
 use crate::redis::{RedisBackend, reply::split_fields};
 
 impl RedisClusterBackend {
-    /// Implements [`pawl_lock::Backend::list_keys`].
-    pub(super) async fn list_primaries(
+    /// Returns the page at `cursor`. `list` reads the page of one primary at a cursor of its own.
+    pub(super) async fn list_primaries<T, F>(
         &self,
-        prefix: &KeyPrefix,
         cursor: Option<&str>,
-    ) -> Result<KeyPage, BackendError> {
+        list: impl FnOnce(Arc<RedisBackend>, Option<String>) -> F,
+    ) -> Result<KeyPage<T>, BackendError>
+    where
+        F: Future<Output = Result<KeyPage<T>, BackendError>>,
+    {
         if cursor.is_none() {
             self.refresh_map_now().await?;
         }
@@ -29,8 +32,8 @@ impl RedisClusterBackend {
         let index = index.filter(|index| expected == fingerprint && *index < primaries.len());
         let index = index.ok_or_else(BackendError::stale_cursor)?;
 
-        let scan_cursor = Some(scan_cursor).filter(|cursor| !cursor.is_empty());
-        let page = primaries[index].list_keys(prefix, scan_cursor).await?;
+        let scan_cursor = (!scan_cursor.is_empty()).then(|| scan_cursor.to_owned());
+        let page = list(Arc::clone(&primaries[index]), scan_cursor).await?;
 
         let next_cursor = match page.next_cursor {
             Some(next) => Some(format!("{fingerprint} {index} {next}")),

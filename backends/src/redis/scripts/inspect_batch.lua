@@ -2,8 +2,8 @@
 -- Reads the states of the locks whose heads ARGV names. They are not among KEYS, because a Cluster
 -- requires those to share a hash slot.
 --
--- Returns an array with the state of each lock (see key_state.lua), or "unreadable" if its value
--- has an unknown format.
+-- Returns an array with the state of each lock (see key_state.lua or mark_state.lua), or
+-- "unreadable" if its value has an unknown format.
 local states = {}
 for i, name in ipairs(ARGV) do
   HEAD, ENTRIES = name, name .. ':e'

@@ -1,26 +1,46 @@
-//! The response to [`Backend::list_keys`](super::Backend::list_keys).
+//! The responses to [`Backend::list_keys`](super::Backend::list_keys) and
+//! [`Backend::list_marks`](super::Backend::list_marks).
 
-use super::{BackendError, ErrorCategory, KeyInspection};
+use super::{BackendError, ErrorCategory};
 use crate::Key;
 
-/// One page of the keys that may be held. It may be empty although another page follows.
-#[derive(Clone, Debug, Default)]
-pub struct KeyPage {
+/// One page of a list of keys, each with a state of the type `T`. It may be empty although another
+/// page follows.
+#[derive(Clone, Debug)]
+pub struct KeyPage<T> {
     /// The keys, in no particular order.
-    pub keys: Vec<ListedKey>,
+    pub keys: Vec<ListedKey<T>>,
     /// The cursor of the next page, or `None` if this is the last one. It may contain the name of
     /// any key of the scope.
     pub next_cursor: Option<String>,
 }
 
-/// A key that may be held.
+/// A key in a list.
 #[derive(Clone, Debug)]
-pub struct ListedKey {
+pub struct ListedKey<T> {
     /// The key.
     pub key: Key,
     /// Its state, or why its stored value cannot be read. One such value must not hide all other
     /// keys.
-    pub inspection: Result<KeyInspection, BackendError>,
+    pub state: Result<T, BackendError>,
+}
+
+impl<T> KeyPage<T> {
+    /// Converts each state that could be read, and leaves out the keys for which `convert` returns
+    /// `None`.
+    pub fn filter_map<U>(self, mut convert: impl FnMut(&Key, T) -> Option<U>) -> KeyPage<U> {
+        let keys = self
+            .keys
+            .into_iter()
+            .filter_map(|ListedKey { key, state }| {
+                let state = state.map(|state| convert(&key, state)).transpose()?;
+                Some(ListedKey { key, state })
+            });
+        KeyPage {
+            keys: keys.collect(),
+            next_cursor: self.next_cursor,
+        }
+    }
 }
 
 impl BackendError {

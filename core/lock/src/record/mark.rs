@@ -3,14 +3,17 @@
 //! The mark and the holds are part of one record, so the store's version check makes a change of
 //! the mark atomic with the check of its hold.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
-use super::{Additions, LockRecord, RecordUpdate, codec};
+use super::{Additions, LockRecord, RecordUpdate, WallClockBounds, codec};
 use crate::{
     FencingToken, Occurrence, Owner,
     lease::LockMode,
     mark::{
-        LastSuccess, Mark, MarkChange, MarkRequest, MarkResponse, OccurrenceDigest, OccurrenceList,
+        LastSuccess, ListedMark, Mark, MarkChange, MarkRequest, MarkResponse, OccurrenceDigest,
+        OccurrenceList,
     },
 };
 
@@ -32,11 +35,31 @@ pub(super) struct StoredMark {
     additions: Additions,
 }
 
+impl StoredMark {
+    fn last_success(&self, wall_ms: i64) -> Option<LastSuccess> {
+        let age_ms = u64::try_from(wall_ms.saturating_sub(self.since_ms)).unwrap_or(0);
+        Some(LastSuccess {
+            occurrence: self.occurrence.clone(),
+            owner: self.owner.clone(),
+            token: FencingToken::try_new(self.token).ok()?,
+            at_ms: self.since_ms,
+            age: Duration::from_millis(age_ms),
+        })
+    }
+}
+
 impl LockRecord {
     /// Returns whether the record has a mark that is still valid at `wall_ms`, in milliseconds
     /// since the Unix epoch.
     pub fn has_mark(&self, wall_ms: i64) -> bool {
         self.valid_mark(wall_ms).is_some()
+    }
+
+    /// Returns the mark for [`crate::Backend::list_marks`], at `wall_ms` on the server's clock.
+    pub fn listed_mark(&self, wall_ms: i64, bounds: WallClockBounds) -> Option<ListedMark> {
+        let mark = self.mark.as_deref()?;
+        let first = mark.list.valid_at(bounds.earliest_ms).next()?;
+        Some(ListedMark::new(mark.last_success(wall_ms)?, Some(first)))
     }
 
     fn valid_mark(&self, wall_ms: i64) -> Option<&StoredMark> {
@@ -57,13 +80,7 @@ impl RecordUpdate<'_> {
             is_done: digest.is_some_and(|digest| mark.list.contains(digest, wall_ms)),
             occurrence_count: mark.list.valid_at(wall_ms).count(),
             burst_remaining: mark.list.burst_remaining(wall_ms),
-            last_success: LastSuccess {
-                occurrence: mark.occurrence.clone(),
-                owner: mark.owner.clone(),
-                token: FencingToken::try_new(mark.token).ok()?,
-                at_ms: mark.since_ms,
-                age: self.age(mark.since_ms),
-            },
+            last_success: mark.last_success(self.context.wall_ms)?,
         })
     }
 

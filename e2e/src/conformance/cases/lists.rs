@@ -1,14 +1,22 @@
-//! Listing the held keys of a scope.
+//! Listing the held keys and the marks of a scope.
 
 use std::{collections::BTreeSet, time::Duration};
 
-use futures::{StreamExt as _, stream};
+use futures::{StreamExt as _, future::join_all, stream};
 use pawl_backends::Scope;
-use pawl_lock::{backend::BusyReason, lease::LockMode};
+use pawl_lock::{
+    Key, Owner,
+    backend::BusyReason,
+    lease::LockMode,
+    mark::{DEFAULT_KEEP, MarkChange, MarkRequest},
+};
 
 use crate::{
     conformance::{CaseContext, context::SHORT_TTL},
-    harness::{AcquireRequestExt as _, assert_extended, expect_response, key, owner, wait_for},
+    harness::{
+        AcquireRequestExt as _, TIMEOUT, assert_extended, done_request, expect_response,
+        forget_request, key, occurrence, owner, wait_for,
+    },
 };
 
 /// Each key has its holders and waiters. Released keys and those of other scopes are left out.
@@ -46,15 +54,87 @@ pub async fn a_list_has_the_held_keys_of_its_scope(cx: &CaseContext) {
     assert!(holder.held_for.is_some());
 }
 
+/// Each key has its newest run, and says whether that still counts. Keys without an occurrence that
+/// counts, and those of other scopes, are left out.
+pub async fn a_list_has_the_marks_of_its_scope(cx: &CaseContext) {
+    let [a, b] = cx.sidecars().await;
+    assert_eq!(b.list_marks("").await.len(), 0);
+
+    let add = |name, keep| MarkChange::Add {
+        occurrence: occurrence(name),
+        owner: owner("ann"),
+        keep,
+    };
+    let monday = || add("monday", DEFAULT_KEEP);
+    let tuesday = || add("tuesday", DEFAULT_KEEP);
+    let brief = || add("tuesday", Duration::from_millis(1));
+    let forget = MarkChange::ForgetOccurrence(occurrence("tuesday"));
+
+    let other_scope = Scope::with_prefix(cx.scope().as_str()).expect("a valid prefix");
+    let stranger = cx.sidecar_in(&other_scope).await;
+    for (sidecar, name, changes) in [
+        (&a, "done", vec![monday(), tuesday()]),
+        (&a, "unnamed", vec![add("", DEFAULT_KEEP)]),
+        (&a, "newest-expired", vec![monday(), brief()]),
+        (&a, "newest-forgotten", vec![monday(), tuesday(), forget]),
+        (&a, "expired", vec![brief()]),
+        (&a, "forgotten", vec![monday(), MarkChange::Forget]),
+        (&a, "only-held", vec![]),
+        (&stranger, "foreign", vec![monday()]),
+    ] {
+        let hold = cx.attempt(&key(name), &sidecar.profile());
+        let token = sidecar.expect_granted(&hold).await.token;
+        for change in changes {
+            // On Redlock, a read waits for the nodes that the last call has not waited for.
+            sidecar.read_mark(&hold.key).await;
+            let request = forget_request(&hold, token);
+            sidecar
+                .expect_applied(&MarkRequest { change, ..request })
+                .await;
+        }
+    }
+
+    let expected = [
+        ("done", "tuesday", true),
+        ("newest-expired", "tuesday", false),
+        ("newest-forgotten", "tuesday", false),
+        ("unnamed", "", true),
+    ];
+    let mut marks = wait_for("the brief runs to expire")
+        .until_ok(async || {
+            let marks = b.list_marks("").await;
+            let rows = marks.iter().map(|(key, mark)| {
+                let name = mark.last_success.occurrence.as_str();
+                (key.as_str(), name, mark.is_done)
+            });
+            if rows.eq(expected) {
+                Ok(marks)
+            } else {
+                Err(marks)
+            }
+        })
+        .await;
+
+    let listed = marks.remove("done").expect("a listed key").last_success;
+    let read = b.read_mark(&key("done")).await.expect("a mark");
+    assert_eq!(listed.owner, owner("ann"));
+    assert_eq!(listed.token, read.last_success.token);
+    // The nodes of a Redlock each have their own time.
+    assert!(listed.at_ms.abs_diff(read.last_success.at_ms) < 10_000);
+    assert!(listed.age < Duration::from_mins(1), "{listed:?}");
+}
+
 /// No character of a prefix has the meaning that it has in a glob, in `LIKE` or in an encoding.
 pub async fn a_prefix_is_text(cx: &CaseContext) {
     let a = cx.sidecar().await;
     let names = [
-        "a", "ab", "A", "a*", "a?", "a[b]", "a\\b", "a%", "a%25", "a_", "a'", "a}", "a}:e", "a|b",
-        "a/.b", "a b", "a\u{e4}", "a\u{f6}",
+        "a", "ab", "A", "a*", "a?", "a[b]", "a\\b", "a%", "a%25", "a_", "a'", "a}", "a}:e", "a}:d",
+        "a$after", "a|b", "a/.b", "a b", "a\u{e4}", "a\u{f6}",
     ];
     for name in names {
-        a.expect_granted(&cx.attempt(&key(name), &a.profile()))
+        let hold = cx.attempt(&key(name), &a.profile());
+        let token = a.expect_granted(&hold).await.token;
+        a.expect_applied(&done_request(&hold, token, name, DEFAULT_KEEP))
             .await;
     }
 
@@ -66,6 +146,8 @@ pub async fn a_prefix_is_text(cx: &CaseContext) {
         let expected: BTreeSet<String> = expected.map(String::from).collect();
         let listed: BTreeSet<String> = a.list_held(prefix).await.into_keys().collect();
         assert_eq!(listed, expected, "{prefix}");
+        let marked: BTreeSet<String> = a.list_marks(prefix).await.into_keys().collect();
+        assert_eq!(marked, expected, "{prefix}");
     }
 }
 
@@ -131,4 +213,39 @@ pub async fn pages_miss_no_key_while_others_come_and_go(cx: &CaseContext) {
         }
     }
     assert_eq!(missing, BTreeSet::new());
+}
+
+/// There are more keys than any batch has calls, and than a page of marks has on most servers. Some
+/// servers store these letters in three times as many bytes.
+pub async fn pages_and_batches_have_room_for_the_longest_names(cx: &CaseContext) {
+    const KEYS: usize = 260;
+    /// This fills a batch of acquires or releases.
+    const AT_ONCE: usize = 64;
+    let letters = |bytes| "\u{e4}".repeat(bytes / 2);
+    let name = letters(Owner::MAX_LEN);
+    // Resending would only add to the load of a slow server.
+    let a = cx.sidecar_on(&name).await.resending_after(TIMEOUT);
+
+    let acquires = stream::iter(0..KEYS).map(async |number| {
+        let key = key(&format!("{number:03}{}", letters(Key::MAX_LEN - 3)));
+        let hold = cx.attempt(&key, &a.profile()).with_owner(&name);
+        let token = a.acquire_until_granted(&hold).await.token;
+        a.expect_applied(&done_request(&hold, token, &name, DEFAULT_KEEP))
+            .await;
+        (hold, token)
+    });
+    let holds: Vec<_> = acquires.buffer_unordered(AT_ONCE).collect().await;
+
+    let renewals = holds
+        .iter()
+        .map(|(hold, token)| a.renew_until_response(hold, *token));
+    for response in join_all(renewals).await {
+        assert_extended(response);
+    }
+    assert_eq!(a.list_held("").await.len(), KEYS);
+    assert_eq!(a.list_marks("").await.len(), KEYS);
+
+    stream::iter(&holds)
+        .for_each_concurrent(AT_ONCE, |(hold, token)| a.expect_released(hold, *token))
+        .await;
 }

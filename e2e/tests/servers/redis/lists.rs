@@ -12,7 +12,9 @@ use pawl_e2e::{
         requests::{acquire, call, redis_spec},
     },
 };
-use pawl_lock::{BackendError, backend::ErrorCategory, lease::LockMode};
+use pawl_lock::{
+    BackendError, KeyPrefix, backend::ErrorCategory, lease::LockMode, mark::MAX_OCCURRENCES,
+};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
     net::{TcpListener, TcpStream},
@@ -32,6 +34,15 @@ async fn finish_list(
         cursor = sidecar.list_page("", cursor.as_deref()).await?.next_cursor;
     }
     Ok(())
+}
+
+/// Gives each of 40 keys 100 shared holds.
+async fn share_keys(sidecar: &BackendHandle) {
+    for number in 0..40 {
+        let shared = || attempt().with_mode(LockMode::Shared);
+        let attempts = [(); 100].map(|()| shared().with_key(&number.to_string()));
+        join_all(attempts.iter().map(|it| sidecar.expect_granted(it))).await;
+    }
 }
 
 /// Forwards one connection, but refuses the scan's script for having no key.
@@ -90,11 +101,7 @@ async fn a_page_takes_two_calls() {
 async fn keys_with_many_holders_get_smaller_pages() {
     let server = start_server(&[]);
     let sidecar = open_backend_at(server.url());
-    for number in 0..40 {
-        let shared = || attempt().with_mode(LockMode::Shared);
-        let attempts = [(); 100].map(|()| shared().with_key(&number.to_string()));
-        join_all(attempts.iter().map(|it| sidecar.expect_granted(it))).await;
-    }
+    share_keys(&sidecar).await;
 
     let mut cursor = None;
     loop {
@@ -109,6 +116,48 @@ async fn keys_with_many_holders_get_smaller_pages() {
     let held = sidecar.list_held("").await;
     let holders = held.values().map(|state| state.holders.len());
     assert_eq!(Vec::from_iter(holders), [100; 40]);
+}
+
+/// That time also grows with the occurrences of the marks that it reads.
+#[tokio::test]
+async fn full_marks_get_smaller_pages() {
+    const KEYS: usize = 300;
+    let server = start_server(&[]);
+    let entries = (0..MAX_OCCURRENCES).map(|number| format!("{number:032x} 9999999999999"));
+    let mark = format!(
+        "pawl1 1 1\nann\nmonday\n{}",
+        Vec::from_iter(entries).join(" ")
+    );
+    for number in 0..KEYS {
+        let name = HEAD_KEY.replace(KEY, &number.to_string()) + ":d";
+        let () = server.run(&["SET", &name, &mark]);
+    }
+    let sidecar = open_backend_at(server.url());
+
+    let page = sidecar
+        .backend
+        .list_marks(&KeyPrefix::default(), None)
+        .await;
+
+    assert!(page.unwrap().keys.len() <= 20);
+    assert_eq!(sidecar.list_marks("").await.len(), KEYS);
+}
+
+/// `pawl` limits the size of a response.
+#[tokio::test]
+async fn a_sidecar_counts_each_holder_towards_the_size_of_its_page() {
+    let server = start_server(&[]);
+    let holder = open_backend_at(server.url());
+    share_keys(&holder).await;
+    let rename = "for _, name in ipairs(redis.call('KEYS', 'pawl:{faults/redis|?*')) do \
+                  redis.call('RENAME', name, (string.gsub(name, 'faults/redis', ARGV[1]))) end";
+    let () = server.run(&["EVAL", rename, "0", &format!("e2e/{POLICY_NAME}")]);
+    let sidecar = SidecarProcess::start(&redis_spec(&server.url())).await;
+
+    let page = call(&sidecar, "GET", "/v1/keys/-", "").await;
+
+    let count = page.body["keys"].as_array().unwrap().len();
+    assert!((1..=12).contains(&count), "{count}");
 }
 
 #[tokio::test]
@@ -185,6 +234,11 @@ async fn an_unreadable_key_is_listed_with_its_error_beside_the_others() {
         assert!(error.contains("unknown format"), "{keys}");
     }
     assert_eq!(keys[2]["key"], "held");
+
+    let () = server.run(&["SET", &format!("{head}:d"), "pawl9 something"]);
+    let page = call(&sidecar, "GET", "/v1/marks/-", "").await;
+    let error = page.body["keys"][0]["error"].as_str().unwrap();
+    assert!(error.contains("unknown format"), "{page:?}");
 }
 
 /// The new process has another hash seed, so the cursor would skip keys.

@@ -85,6 +85,27 @@ async fn one_node_proves_that_a_run_is_done_but_not_the_opposite() {
     assert_eq!(error.outcome(), CallOutcome::Unknown, "{error}");
 }
 
+#[tokio::test]
+async fn a_list_has_the_newest_run_of_any_node() {
+    let nodes = RedisNodes::start(3);
+    let a = open_backend_at(nodes.urls(), SHORT_MAX_TTL).await;
+    run_on(&a, &nodes, "monday").await;
+    let outdated = stored_mark(&nodes[0]).unwrap();
+    run_on(&a, &nodes, "tuesday").await;
+    let newest_run = async || {
+        let mark = a.list_marks("").await.remove("key/a").unwrap();
+        (mark.last_success.occurrence, mark.is_done)
+    };
+
+    let () = nodes[0].run(&["SET", MARK_KEY, &outdated]);
+    delete(&nodes[1], MARK_KEY);
+    assert_eq!(newest_run().await, (occurrence("tuesday"), true));
+
+    let () = nodes[2].run(&["SET", MARK_KEY, "pawl9 something"]);
+    nodes[1].kill();
+    assert_eq!(newest_run().await, (occurrence("monday"), true));
+}
+
 /// The nodes that respond first are a majority, but one missed the run and the other lost its data.
 #[tokio::test]
 async fn a_read_waits_for_the_only_node_that_lists_the_run() {

@@ -32,10 +32,11 @@ const CONCURRENT_FLOODS: usize = 3;
 
 /// Every endpoint that reaches a server. `KEY` stands for a new key, `HELD` for one of the leases
 /// that must survive, and `NEW` for a new lease.
-const ENDPOINTS: [Endpoint; 12] = [
+const ENDPOINTS: [Endpoint; 13] = [
     ("GET", "/v1/status", ""),
     ("GET", "/v1/status/-", ""),
     ("GET", "/v1/keys/-", ""),
+    ("GET", "/v1/marks/-", ""),
     ("GET", "/v1/locks/-/KEY", ""),
     ("POST", "/v1/locks/-/KEY", r#"{"maxHold": "1s"}"#),
     (

@@ -101,6 +101,7 @@ pub(crate) async fn assert_largest_records_are_listed(
     let sidecar = server.open_backend();
     sidecar.acquire_until_granted(&acquire_request("top")).await;
     assert_eq!(Vec::from_iter(sidecar.list_held("").await.keys()), ["top"]);
+    assert_eq!(sidecar.list_marks("").await.len(), count);
     sidecar
 }
 

@@ -10,7 +10,13 @@ use rustix::process::Signal;
 use serde_json::Value;
 
 /// The commands that only read.
-pub(crate) const LOOKS: [&str; 4] = ["who job", "who -j 2 held", "list --all", "status"];
+pub(crate) const LOOKS: [&str; 5] = [
+    "who job",
+    "who -j 2 held",
+    "list --all",
+    "list --done",
+    "status",
+];
 /// The commands that may write, with nothing to change.
 pub(crate) const IDLE_REPAIRS: [&str; 2] = [
     "break -y --reason INC-7 free",
@@ -77,6 +83,7 @@ impl Terminal {
             "last success: monday",
             "held by ann",
             "held keys: 1",
+            "keys with a mark: 1",
             "not checked: ",
         ];
         for (look, expected) in LOOKS.into_iter().zip(expected) {
@@ -126,6 +133,7 @@ impl Terminal {
 
         pawl("who free").assert_exit_with(0, text);
         pawl("list --all").assert_exit_with(0, text);
+        pawl("list --done").assert_exit_with(0, text);
         pawl("status").assert_exit_with(EXIT_UNAVAILABLE, &format!("pause: {text}"));
         pawl(FORGET).assert_exit_with(EXIT_UNAVAILABLE, "locks resume in ");
 

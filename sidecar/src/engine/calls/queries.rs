@@ -12,7 +12,7 @@ use pawl_lock::{
     Backend, BackendError, Instant, Key, KeyPrefix, Occurrence,
     backend::{CallOutcome, KeyInspection, KeyPage, RetryAdvice},
     breaks::{BreakWrite, BreakableHold},
-    mark::{Mark, MarkChange, MarkRequest, MarkResponse},
+    mark::{ListedMark, Mark, MarkChange, MarkRequest, MarkResponse},
 };
 use tokio::{sync::mpsc, task::coop::unconstrained};
 
@@ -84,10 +84,23 @@ impl Queries<'_> {
         self,
         prefix: &KeyPrefix,
         cursor: Option<String>,
-    ) -> Result<KeyPage, EngineError> {
+    ) -> Result<KeyPage<KeyInspection>, EngineError> {
         let prefix = prefix.clone();
         let call = async move |backend: Arc<dyn Backend>| {
             backend.list_keys(&prefix, cursor.as_deref()).await
+        };
+        self.run(BackendOperation::Inspect, None, call, |_| "listed")
+            .await
+    }
+
+    pub(crate) async fn list_marks(
+        self,
+        prefix: &KeyPrefix,
+        cursor: Option<String>,
+    ) -> Result<KeyPage<ListedMark>, EngineError> {
+        let prefix = prefix.clone();
+        let call = async move |backend: Arc<dyn Backend>| {
+            backend.list_marks(&prefix, cursor.as_deref()).await
         };
         self.run(BackendOperation::Inspect, None, call, |_| "listed")
             .await

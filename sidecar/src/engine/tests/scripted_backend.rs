@@ -21,7 +21,7 @@ use pawl_lock::{
         ReleaseResponse, RenewRequest, RenewResponse,
     },
     breaks::{BreakWrite, BreakableHold},
-    mark::{Mark, MarkRequest, MarkResponse},
+    mark::{ListedMark, Mark, MarkRequest, MarkResponse},
 };
 use tokio::sync::Notify;
 
@@ -192,13 +192,21 @@ impl Backend for ScriptedBackend {
         &self,
         prefix: &KeyPrefix,
         cursor: Option<&str>,
-    ) -> Result<KeyPage, BackendError> {
+    ) -> Result<KeyPage<KeyInspection>, BackendError> {
         self.script
             .intercept(
                 BackendOperation::Inspect,
                 self.memory.list_keys(prefix, cursor),
             )
             .await
+    }
+
+    async fn list_marks(
+        &self,
+        prefix: &KeyPrefix,
+        cursor: Option<&str>,
+    ) -> Result<KeyPage<ListedMark>, BackendError> {
+        self.memory.list_marks(prefix, cursor).await
     }
 
     async fn read_mark(
