@@ -13,8 +13,9 @@ use serde::de::DeserializeOwned;
 use super::{SidecarClient, Socket};
 use crate::{clock, error::CliError, poll};
 
-/// The maximum size of a response or an event. The largest list of leases is about 2 MB.
-const MAX_RESPONSE_BYTES: usize = 8 << 20;
+/// The maximum size of a response or an event. A page of 100 keys that each have 500 holders with
+/// the longest names is about 22 MB.
+const MAX_RESPONSE_BYTES: usize = 32 << 20;
 
 /// A response that may not have arrived completely.
 pub(crate) struct PendingResponse {

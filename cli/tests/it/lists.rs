@@ -242,6 +242,14 @@ fn a_missing_permission_is_not_retried() {
 }
 
 #[test]
+fn a_page_has_room_for_the_most_holders() {
+    let (status, mut body) = page(&["k"], None);
+    body["padding"] = "x".repeat(22_000_000).into();
+
+    assert!(list_from(&[(status, body)], 0).contains("held keys: 1"));
+}
+
+#[test]
 fn done_lists_the_last_success_of_each_job_and_whether_it_counts() {
     let (fixture, _sidecar) = CliFixture::with_sidecar();
     for (name, key) in [
