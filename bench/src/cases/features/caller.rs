@@ -74,7 +74,7 @@ async fn time_peer(peer: &mut PeerProcess, call: &Call) -> Result<(f64, bool), E
         Operation::Lead => format!("time lead {keys}"),
         Operation::Inspect => format!("time inspect {keys}"),
         Operation::List => "time list".to_owned(),
-        Operation::ListAll | Operation::Status | Operation::Break => {
+        Operation::ListAll | Operation::ListDone | Operation::Status | Operation::Break => {
             return Err(format!("only the `pawl` command has {call:?}").into());
         }
     };
@@ -96,6 +96,7 @@ async fn time_command(url: &str, call: &Call) -> Result<(f64, bool), Error> {
         Operation::Inspect => command.arg("who"),
         Operation::List => command.arg("list"),
         Operation::ListAll => command.args(["list", "--all"]),
+        Operation::ListDone => command.args(["list", "--done"]),
         Operation::Status => command.arg("status"),
         Operation::Break => command.args(["break", "--yes", "--reason", "benchmark"]),
     };

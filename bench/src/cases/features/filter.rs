@@ -71,6 +71,8 @@ pub enum Feature {
     List,
     /// The list of the keys that any sidecar holds.
     ListAll,
+    /// The list of finished jobs, of which there are as many as held keys.
+    ListDone,
     /// The question whether locks can be granted.
     Status,
     /// A break of one of the sidecar's leases.
@@ -114,7 +116,9 @@ impl FeatureFilter {
         features.retain(|feature| match feature {
             Feature::SeveralKeys => interface != Interface::Pawl,
             Feature::List => matches!(interface, Interface::Http | Interface::Pawl),
-            Feature::ListAll | Feature::Status | Feature::Break => interface == Interface::Pawl,
+            Feature::ListAll | Feature::ListDone | Feature::Status | Feature::Break => {
+                interface == Interface::Pawl
+            }
             _ => true,
         });
         features

@@ -11,6 +11,8 @@ use crate::{Error, api_client::ApiClient, cases::held::acquire_all, metrics::los
 const RIVAL_KEY: &str = "warehouse/lyon/stocktake";
 const SHARED_KEY: &str = "catalogue/spring";
 const DONE_KEY: &str = "payroll/north";
+/// The prefix of the finished jobs that are listed. Those that the measurements add have others.
+const LISTED_JOBS: &str = "invoices/";
 const SEMAPHORE_KEY: &str = "render-farm";
 
 const PERMITS: u32 = 23;
@@ -34,6 +36,7 @@ pub(super) enum Operation {
     Inspect,
     List,
     ListAll,
+    ListDone,
     Status,
     Break,
 }
@@ -73,10 +76,7 @@ impl Scene {
             client.acquire(&path, &body).await?;
         }
 
-        let path = format!("/v1/once/-/{DONE_KEY}");
-        let body = json!({ "occurrence": OCCURRENCE }).to_string();
-        let run = client.acquire(&path, &body).await?;
-        client.release(&format!("{}?done=true", run.id)).await?;
+        finish_job(&mut client, DONE_KEY).await?;
 
         Ok(Self {
             sidecar,
@@ -86,7 +86,8 @@ impl Scene {
         })
     }
 
-    /// Raises the number of the sidecar's held keys to `count`, and that of its readers with it.
+    /// Raises the number of the sidecar's held keys to `count`, and those of its readers and of
+    /// the finished jobs with it.
     pub(super) async fn hold(&mut self, count: u32) -> Result<(), Error> {
         acquire_all(&self.sidecar, self.held_keys..count).await?;
 
@@ -95,6 +96,10 @@ impl Scene {
         for _ in self.held_keys / KEYS_PER_READER..count / KEYS_PER_READER {
             let body = r#"{"mode":"shared","wait":"30s"}"#;
             client.acquire(&path, body).await?;
+        }
+
+        for number in self.held_keys..count {
+            finish_job(&mut client, &format!("{LISTED_JOBS}{number}")).await?;
         }
 
         self.held_keys = count;
@@ -132,6 +137,7 @@ impl Scene {
             Feature::Inspect => (Operation::Inspect, vec![RIVAL_KEY.into()]),
             Feature::List => (Operation::List, Vec::new()),
             Feature::ListAll => (Operation::ListAll, Vec::new()),
+            Feature::ListDone => (Operation::ListDone, vec![LISTED_JOBS.into()]),
             Feature::Status => (Operation::Status, Vec::new()),
             Feature::Break => (Operation::Break, fresh(1)),
         };
@@ -156,4 +162,12 @@ impl Scene {
         self.last_key.update(|last| last + 1);
         format!("shipment/{}/label", self.last_key.get())
     }
+}
+
+/// Runs the job with this key, and marks it as done.
+async fn finish_job(client: &mut ApiClient, key: &str) -> Result<(), Error> {
+    let body = json!({ "occurrence": OCCURRENCE }).to_string();
+    let run = client.acquire(&format!("/v1/once/-/{key}"), &body).await?;
+    client.release(&format!("{}?done=true", run.id)).await?;
+    Ok(())
 }
