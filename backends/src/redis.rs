@@ -88,6 +88,7 @@ pub mod connection;
 pub mod errors;
 mod hash_slot;
 pub mod health;
+pub mod mark;
 mod recovery;
 mod renewals;
 mod repeated;

@@ -16,7 +16,7 @@ use pawl_lock::{
 use super::{
     TOMBSTONE_MARGIN,
     connection::{RedisConnection, ScriptInvocation},
-    hash_slot,
+    hash_slot, mark,
     recovery::CheckedRecord,
     reply::{self, ProbeReport},
     scripts::{
@@ -411,12 +411,9 @@ impl ScriptClient {
         key: &Key,
         occurrence: Option<&Occurrence>,
     ) -> Result<Option<Mark>, BackendError> {
-        let mut script = self.mark_invocation(&READ_MARK, key);
-        if let Some(occurrence) = occurrence {
-            script.arg(OccurrenceDigest::of(occurrence));
-        }
-
-        reply::decode(&connection.invoke(&script).await?, reply::parse_mark)
+        let script = self.mark_invocation(&READ_MARK, key);
+        let wanted = occurrence.map(OccurrenceDigest::of);
+        mark::decode(&connection.invoke(&script).await?, wanted)
     }
 
     pub(crate) async fn change_mark(

@@ -7,14 +7,14 @@
 use std::time::Duration;
 
 use pawl_lock::{
-    BackendError, BackendToken, FencingToken,
+    BackendError, BackendToken,
     backend::{
         AbandonResponse, AcquireResponse, BusyInfo, BusyReason, CallOutcome, ErrorCategory,
         HoldGrant, Holder, KeyInspection, ReleaseResponse, RemoteWaiter, RenewResponse,
     },
     breaks::BreakableHold,
     lease::LockMode,
-    mark::{LastSuccess, Mark, MarkResponse, burst_remaining},
+    mark::MarkResponse,
     name::percent,
 };
 use redis::Value;
@@ -227,35 +227,6 @@ pub fn parse_inspection(text: &str) -> Option<KeyInspection> {
         is_recovering,
         ..KeyInspection::default()
     })
-}
-
-/// Parses a mark: the lines `IS_DONE COUNT TOKEN SINCE AGE`, `OWNER` and `OCCURRENCE`. The inner
-/// value is `None` if the key has no mark.
-pub fn parse_mark(text: &str) -> Option<Option<Mark>> {
-    if text.is_empty() {
-        return Some(None);
-    }
-
-    let (numbers, names) = text.split_once('\n')?;
-    let (owner, occurrence) = names.split_once('\n')?;
-    let [is_done @ ("0" | "1"), count, token, since, age, expiry_in] = split_fields(numbers) else {
-        return None;
-    };
-    let occurrence_count = count.parse().ok()?;
-    let age = parse_millis(age)?;
-
-    Some(Some(Mark {
-        is_done: is_done == "1",
-        occurrence_count,
-        burst_remaining: burst_remaining(occurrence_count, parse_millis(expiry_in)?, age),
-        last_success: LastSuccess {
-            occurrence: occurrence.parse().ok()?,
-            owner: owner.parse().ok()?,
-            token: FencingToken::try_new(token.parse().ok()?).ok()?,
-            at_ms: since.parse().ok()?,
-            age,
-        },
-    }))
 }
 
 /// Parses the reply to a change of a mark: `applied` or `ended`.

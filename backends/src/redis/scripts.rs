@@ -151,8 +151,6 @@ pub static READ_MARK: LazyLock<Script> = script!(
     "#!lua flags=allow-oom\n",
     include_str!("scripts/prelude.lua"),
     include_str!("scripts/clock.lua"),
-    include_str!("scripts/common.lua"),
-    include_str!("scripts/mark.lua"),
     include_str!("scripts/read_mark.lua")
 );
 

@@ -219,11 +219,15 @@ impl RedisServer {
     /// How often a command has been called since startup or `CONFIG RESETSTAT`, including failed
     /// calls.
     pub fn call_count(&self, name: &str) -> u64 {
+        self.command_stat(name, "calls")
+    }
+
+    /// A total that `INFO commandstats` shows for a command, such as `calls` or `usec`.
+    pub fn command_stat(&self, name: &str, field: &str) -> u64 {
         let stats: String = self.run(&["INFO", "commandstats"]);
-        let prefix = format!("cmdstat_{name}:calls=");
-        stats
-            .lines()
-            .find_map(|line| line.strip_prefix(&prefix)?.split(',').next())
+        let (command, field) = (format!("cmdstat_{name}:"), format!("{field}="));
+        let line = stats.lines().find_map(|line| line.strip_prefix(&command));
+        line.and_then(|line| line.split(',').find_map(|it| it.strip_prefix(&field)))
             .map_or(0, |number| number.parse().expect("a number"))
     }
 

@@ -1,7 +1,7 @@
 //! Fuzzes the replies of a server that claims to be Redis.
 
 use pawl_backends::{
-    redis::reply,
+    redis::{mark, reply},
     redlock::votes::{VoteCounter, majority_holders},
 };
 use pawl_lock::{
@@ -137,8 +137,8 @@ fn check_single_reply(value: &Value) {
     }
     let _ = reply::decode(value, reply::parse_probe);
 
-    if let Ok(Some(mark)) = reply::decode(value, reply::parse_mark) {
-        assert_eq!(mark.is_done, starts_with("1 "));
+    if let Ok(Some(mark)) = mark::decode(value, None) {
+        assert!(!mark.is_done && mark.occurrence_count > 0);
     }
     let change = reply::decode(value, reply::parse_mark_change);
     assert_eq!(

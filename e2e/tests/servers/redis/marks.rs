@@ -2,8 +2,12 @@
 
 use std::time::Duration;
 
-use pawl_e2e::harness::{LONG_TTL, done_request, forget_request};
-use pawl_lock::{FencingToken, backend::ErrorCategory, mark::DEFAULT_KEEP};
+use pawl_e2e::harness::{AcquireRequestExt as _, LONG_TTL, done_request, forget_request};
+use pawl_lock::{
+    FencingToken,
+    backend::ErrorCategory,
+    mark::{DEFAULT_KEEP, MAX_OCCURRENCES},
+};
 
 use super::fixture::{attempt, open_backend_at, start_server};
 
@@ -36,6 +40,41 @@ async fn the_server_keeps_a_mark_until_its_last_occurrence_expires() {
         let expected = lifetime.saturating_sub(MINUTE / 2)..=lifetime;
         assert!(expected.contains(&remaining), "{request:?}: {remaining:?}");
     }
+}
+
+/// Compares the server's time in the fastest of many batches, which a busy machine does not change.
+/// Copying a full mark takes two or three times as long as a short one, and walking it twenty.
+#[tokio::test]
+async fn reading_a_full_mark_costs_the_server_little_more() {
+    const BATCH_SIZE: u64 = 10;
+    let server = start_server(&[]);
+    let sidecar = open_backend_at(server.url());
+
+    let mut marks = Vec::new();
+    for count in [1, MAX_OCCURRENCES / 10, MAX_OCCURRENCES] {
+        let hold = attempt().with_key(&format!("runs/{count}"));
+        let token = sidecar.expect_granted(&hold).await.token;
+        for run in 0..count {
+            let request = done_request(&hold, token, &run.to_string(), DEFAULT_KEEP);
+            sidecar.expect_applied(&request).await;
+        }
+        marks.push(hold.key);
+    }
+
+    let mut micros = [u64::MAX; 3];
+    for _ in 0..30 {
+        for (key, fastest) in marks.iter().zip(&mut micros) {
+            let before = server.command_stat("evalsha", "usec");
+            for _ in 0..BATCH_SIZE {
+                assert!(sidecar.is_done(key, "0").await);
+            }
+            let spent = server.command_stat("evalsha", "usec") - before;
+            *fastest = (spent / BATCH_SIZE).min(*fastest);
+        }
+    }
+
+    println!("microseconds for one run, a tenth of a mark and a full one: {micros:?}");
+    assert!(micros[2] <= micros[0] * 8, "{micros:?}");
 }
 
 #[tokio::test]
