@@ -57,11 +57,6 @@ impl Problem {
         self
     }
 
-    /// Returns the HTTP status of the response.
-    pub const fn status(&self) -> StatusCode {
-        self.status
-    }
-
     /// Serializes the problem as one JSON object, the body of the response.
     pub fn to_json(&self) -> Bytes {
         serde_json::to_vec(self).map_or_else(|_| Bytes::from_static(b"{}"), Bytes::from)
