@@ -14,6 +14,7 @@ use super::{
     calls::{SqlCall, lock_mode},
     connection::{Connection, SqlParam},
     errors::PostgresError,
+    listener::LINGER,
 };
 
 /// A hold as the SQL function `read_breaks` encodes it.
@@ -51,6 +52,9 @@ impl Connection {
     }
 
     pub(super) async fn write_break(&self, write: &BreakWrite) -> Result<(), BackendError> {
+        // A response is often followed by the next request, which would wait for a renewal.
+        let _listening = (!write.note.is_request()).then(|| self.listener.activate_for(LINGER));
+
         let extra_params: [SqlParam<'_>; 2] = [
             (&write.hold.to_string(), Type::TEXT),
             (&write.note.to_string(), Type::TEXT),

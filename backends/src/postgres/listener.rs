@@ -1,9 +1,10 @@
 //! Decides when a connection has to `LISTEN`.
 //!
 //! Postgres wakes every listening session for each notification, whatever its channel. A connection
-//! therefore listens only while the sidecar waits for a key, or has a hold that it may reuse. A
-//! session adopts this state together with its next statement, so listening starts before the call
-//! that needs it, costs no round trip, and resumes after a reconnect.
+//! therefore listens only while the sidecar waits for a key, has a hold that it may reuse, or has
+//! just responded to a request to break a lease. A session adopts this state together with its next
+//! statement, so listening starts before the call that needs it, costs no round trip, and resumes
+//! after a reconnect.
 
 use std::time::Duration;
 
@@ -29,7 +30,7 @@ struct ListenerState {
     needed_until: Instant,
 }
 
-/// Keeps a [`Listener`] active during an acquire, and then for as long as its queue entry can last.
+/// Keeps a [`Listener`] active during a call, and then for as long as hints may follow it.
 pub(super) struct ListenGuard<'a> {
     listener: &'a Listener,
     linger: Duration,
@@ -48,17 +49,21 @@ impl Listener {
         self.state.lock().is_active
     }
 
-    /// Starts listening for the hints of a request.
+    /// Starts listening for the hints of a request, for as long as its queue entry can last.
     pub(super) fn activate(&self, request: &AcquireRequest) -> ListenGuard<'_> {
+        let entry = request.queue_entry;
+        self.activate_for(entry.map_or(LINGER, |entry| entry.ttl.max(LINGER)))
+    }
+
+    /// Starts listening, until `linger` after the guard is dropped.
+    pub(super) fn activate_for(&self, linger: Duration) -> ListenGuard<'_> {
         let mut state = self.state.lock();
         state.is_active = true;
         state.guard_count += 1;
 
         ListenGuard {
             listener: self,
-            linger: request
-                .queue_entry
-                .map_or(LINGER, |entry| entry.ttl.max(LINGER)),
+            linger,
         }
     }
 

@@ -11,12 +11,13 @@ use pawl_e2e::{
         proxy::TcpProxy,
     },
     sidecar::{
-        SidecarProcess,
+        POLICY_NAME, SidecarProcess,
         requests::{acquire, call, metric, send_request},
     },
 };
 use pawl_lock::backend::{AcquireRequest, AcquireResponse, BackendEvent};
-use tokio::time::timeout;
+use serde_json::json;
+use tokio::time::{Instant, timeout};
 
 use super::fixture::{
     MODES, config_at, spawn_backend, spawn_backend_at, start_sidecar, wait_for_waiters,
@@ -71,6 +72,47 @@ async fn a_reusable_hold_keeps_listening_and_a_former_waiter_stops() {
             .await;
     }))
     .await;
+}
+
+/// Breaks the leases of `count` readers at once. Returns how often their sidecar renewed meanwhile.
+async fn count_renewals_during_breaks(server: &PostgresServer, count: usize) -> u64 {
+    const RENEWALS: &str =
+        r#"pawl_backend_request_seconds_count{backend="postgres",operation="renew""#;
+    let holder = start_sidecar(&server.url(), PostgresMode::Advisory).await;
+    let on_call = start_sidecar(&server.url(), PostgresMode::Advisory).await;
+
+    let key = format!("readers/{count}");
+    let mut bodies = Vec::new();
+    for _ in 0..count {
+        let (_, token) = acquire(&holder, &key, r#"{"mode":"shared","ttl":"20s"}"#).await;
+        bodies.push(json!({ "fencingToken": token, "reason": "r" }).to_string());
+    }
+    // A break spares a lease that may be younger than its request.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+
+    let (started_at, before) = (Instant::now(), metric(&holder, RENEWALS).await);
+    let path = format!("/v1/breaks/{POLICY_NAME}/{key}");
+    let breaks = bodies
+        .iter()
+        .map(|body| call(&on_call, "POST", &path, body));
+    for response in join_all(breaks).await {
+        assert_eq!(response.status, 202, "{response:?}");
+    }
+
+    let renewals = metric(&holder, RENEWALS).await - before;
+    let elapsed = started_at.elapsed();
+    eprintln!("{count} readers: {elapsed:?}, {renewals} renewals");
+    renewals
+}
+
+/// Only the first request waits for a renewal. A ttl has three of them.
+#[tokio::test]
+async fn the_readers_of_a_key_are_broken_within_a_ttl() {
+    let server = PostgresServer::start(PostgresOptions::default());
+    let renewals =
+        join_all([2, 20].map(|count| count_renewals_during_breaks(&server, count))).await;
+
+    assert!(renewals.iter().all(|count| *count < 3), "{renewals:?}");
 }
 
 /// The key is released after a sidecar has queued, but before it has learned of that and listens.
