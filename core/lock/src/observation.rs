@@ -16,7 +16,8 @@ const MAX_WRITES: usize = 64;
 /// its current value `V`.
 #[derive(Clone, Debug)]
 pub struct Observations<K, V> {
-    /// The parts as they were last read.
+    /// The parts as they were last read. They are sorted, because one decision looks up each of
+    /// them.
     observed: Vec<Observation<K, V>>,
     /// The values that this process wrote most recently, oldest first.
     written: VecDeque<Observation<K, V>>,
@@ -38,33 +39,21 @@ impl<K, V> Default for Observations<K, V> {
     }
 }
 
-impl<K: PartialEq, V: PartialEq> Observations<K, V> {
+impl<K: Ord, V: PartialEq> Observations<K, V> {
     /// Records all parts of the object as they were read at `now`. Parts that are missing are
     /// forgotten, so their time restarts if they reappear.
     pub fn observe(&mut self, parts: impl IntoIterator<Item = (K, V)>, now: Instant) {
-        // Most parts are unchanged and in the same order, so each search starts at the position of
-        // the previous match.
-        let mut cursor = 0;
-        let observed = parts.into_iter().map(|(part, value)| {
-            let is_same =
-                |earlier: &&Observation<K, V>| earlier.part == part && earlier.value == value;
-            let (before, after) = self.observed.split_at(cursor);
-            let position = after
-                .iter()
-                .chain(before)
-                .position(|earlier| is_same(&earlier));
-            if let Some(position) = position {
-                cursor = (cursor + position) % self.observed.len();
-            }
+        let observe_part = |(part, value)| {
             // A value that was not in the last observation may be one of this process's own writes.
-            let known = position
-                .map(|_| &self.observed[cursor])
-                .or_else(|| self.written.iter().find(is_same));
-            let since = known.map_or(now, |earlier| earlier.since);
+            let is_same = |own: &&Observation<K, V>| own.part == part && own.value == value;
+            let written_at = || Some(self.written.iter().find(is_same)?.since);
+            let since = self.unchanged_since(&part, &value).or_else(written_at);
+            let since = since.unwrap_or(now);
             Observation { part, value, since }
-        });
+        };
 
-        self.observed = observed.collect();
+        self.observed = parts.into_iter().map(observe_part).collect();
+        self.observed.sort_unstable_by(|a, b| a.part.cmp(&b.part));
     }
 
     /// Records the values that this process is about to write. When one of them is later observed,
@@ -85,24 +74,28 @@ impl<K: PartialEq, V: PartialEq> Observations<K, V> {
     /// Returns since when `part` has had `value`, or `None` if it had another value or was missing
     /// in the last observation.
     pub fn unchanged_since(&self, part: &K, value: &V) -> Option<Instant> {
-        self.observed
-            .iter()
-            .find(|observed| observed.part == *part && observed.value == *value)
-            .map(|observed| observed.since)
+        let found = self.find(part).find(|observed| observed.value == *value);
+        found.map(|observed| observed.since)
     }
 
     /// Returns since when `part` has had its current value, or `None` if it was missing in the last
     /// observation.
     pub fn since(&self, part: &K) -> Option<Instant> {
-        self.observed
-            .iter()
-            .find(|observed| observed.part == *part)
-            .map(|observed| observed.since)
+        self.find(part).next().map(|observed| observed.since)
+    }
+
+    /// Returns the observations of `part`. There are several if the object lists it twice.
+    fn find(&self, part: &K) -> impl Iterator<Item = &Observation<K, V>> {
+        let start = self.observed.partition_point(|it| it.part < *part);
+        let rest = self.observed[start..].iter();
+        rest.take_while(move |it| it.part == *part)
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::{cell::Cell, cmp::Ordering};
+
     use super::*;
 
     fn at(seconds: u64) -> Instant {
@@ -150,6 +143,50 @@ mod tests {
 
         observations.observe([('a', 2)], at(15));
         assert_eq!(observations.since(&'a'), Some(at(11)));
+    }
+
+    /// A part that counts how often it is compared.
+    #[derive(Eq)]
+    struct CountedPart<'a>(u32, &'a Cell<u32>);
+
+    impl Ord for CountedPart<'_> {
+        fn cmp(&self, other: &Self) -> Ordering {
+            self.1.update(|count| count + 1);
+            self.0.cmp(&other.0)
+        }
+    }
+
+    impl PartialOrd for CountedPart<'_> {
+        fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+            Some(self.cmp(other))
+        }
+    }
+
+    impl PartialEq for CountedPart<'_> {
+        fn eq(&self, other: &Self) -> bool {
+            self.cmp(other).is_eq()
+        }
+    }
+
+    /// Every waiter does this when the first one refreshes the queue.
+    #[test]
+    fn ten_times_the_parts_take_less_than_twenty_times_the_comparisons() {
+        let [few, many] = [40, 400].map(|length| {
+            let comparisons = Cell::new(0);
+            // The ids of claims have no order.
+            let parts = || (0..length).map(|index| CountedPart(index * 7_919 % 401, &comparisons));
+
+            let mut observations = Observations::default();
+            for value in [1, 2] {
+                observations.observe(parts().map(|part| (part, value)), at(value));
+            }
+            for part in parts() {
+                assert_eq!(observations.unchanged_since(&part, &2), Some(at(2)));
+            }
+            comparisons.get()
+        });
+
+        assert!(many < 20 * few, "{few} and {many}");
     }
 
     #[test]

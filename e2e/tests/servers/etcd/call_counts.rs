@@ -2,9 +2,10 @@
 
 use std::time::Duration;
 
+use base64::{Engine as _, prelude::BASE64_STANDARD};
 use futures::future::join_all;
 use pawl_e2e::{
-    harness::{AcquireRequestExt as _, assert_extended},
+    harness::{AcquireRequestExt as _, assert_extended, is_wakeup},
     server::{etcd::EtcdServer, proxy::TcpProxy},
     sidecar::SidecarProcess,
 };
@@ -116,6 +117,53 @@ async fn a_sidecar_receives_no_events_for_the_locks_of_others() {
 
     let sent = count_events().await - before;
     assert!(sent < 50, "{sent} events");
+}
+
+/// Returns how often the record of `key` was written, and its size in bytes.
+async fn read_record(server: &EtcdServer, key: &str) -> (usize, usize) {
+    let name = BASE64_STANDARD.encode(format!("pawl/lock/=faults|{key}"));
+    let response = server.call("kv/range", &json!({"key": name})).await;
+
+    let field = |name: &str| response["kvs"][0][name].as_str().unwrap();
+    let value = BASE64_STANDARD.decode(field("value")).unwrap();
+    (field("version").parse().unwrap(), value.len())
+}
+
+/// Each write sends the whole record to every waiter, so only the bytes grow with the queue.
+#[tokio::test]
+async fn a_hand_over_takes_two_writes_and_wakes_one_waiter_of_any_queue() {
+    const HAND_OVERS: usize = 3;
+    let server = EtcdServer::start();
+
+    for length in [4, 40] {
+        let key = format!("queue-of-{length}");
+        let mut queue = Vec::new();
+        for _ in 0..=length {
+            let attempt = attempt_with_ttl_secs(600).with_key(&key);
+            let attempt = attempt.queued_with_ttl(Duration::from_mins(10));
+            let sidecar = spawn_backend_at(server.url());
+            sidecar.acquire_until_response(&attempt).await;
+            queue.push((sidecar, attempt));
+        }
+
+        let (mut holder, mut hold) = queue.remove(0);
+        let mut token = holder.expect_granted(&hold).await.token;
+        let (writes_before, bytes) = read_record(&server, &key).await;
+        for _ in 0..HAND_OVERS {
+            holder.expect_released(&hold, token).await;
+            (holder, hold) = queue.remove(0);
+            holder.expect_event(|it| is_wakeup(it, &hold.key)).await;
+            token = holder.expect_granted(&hold).await.token;
+        }
+
+        let (writes, _) = read_record(&server, &key).await;
+        eprintln!("{length} waiters: {bytes} bytes");
+        assert_eq!(writes - writes_before, 2 * HAND_OVERS);
+        assert!(bytes <= 250 * (length + 2), "{bytes} bytes");
+
+        let mut other_events = queue.iter().flat_map(|(sidecar, _)| sidecar.events());
+        assert!(!other_events.any(|it| is_wakeup(&it, &hold.key)));
+    }
 }
 
 mod alone {
