@@ -7,7 +7,7 @@
 use std::{collections::BTreeMap, rc::Rc, sync::Arc};
 
 use pawl_kit::clock::Clock;
-use pawl_lock::{Owner, PolicyName, slot::SlotAction};
+use pawl_lock::{Instant, Owner, PolicyName, slot::SlotAction};
 
 use super::{
     EngineError, EngineLimits,
@@ -41,6 +41,8 @@ pub(crate) struct EngineState {
     /// Backends that were just opened. The driver starts a supervisor for each.
     pub(crate) new_backends: Vec<Rc<PolicyBackend>>,
     pub(crate) lifecycle: EngineLifecycle,
+    /// When the gauges of ages are due for an update.
+    pub(crate) next_report_at: Instant,
     /// A buffer for the actions that slots return. It is reused so that handling an event does not
     /// allocate.
     pub(crate) actions: Vec<SlotAction>,
@@ -79,6 +81,7 @@ impl EngineState {
             calls: CallExecutor::new(Arc::clone(&wakeups)),
             new_backends: Vec::new(),
             lifecycle: EngineLifecycle::Serving,
+            next_report_at: Instant::default(),
             actions: Vec::new(),
             wakeups,
         }

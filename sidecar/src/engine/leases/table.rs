@@ -130,6 +130,9 @@ pub(crate) struct LeaseTable {
     /// [`ActiveLease::renewal_counter`].
     renewals: IdMap<RenewId, (oneshot::Sender<RenewResult>, Rc<()>)>,
     last_renew_id: u64,
+    /// How often [`Self::values`] was called.
+    #[cfg(test)]
+    pub(crate) scans: std::cell::Cell<usize>,
 }
 
 impl LeaseTable {
@@ -142,6 +145,8 @@ impl LeaseTable {
     }
 
     pub(crate) fn values(&self) -> impl Iterator<Item = &ActiveLease> {
+        #[cfg(test)]
+        self.scans.update(|count| count + 1);
         self.active.values()
     }
 

@@ -8,7 +8,9 @@ use pawl_lock::{
     breaks::BrokenLease,
 };
 
-use super::harness::{Harness, ScriptedResponse, key, poll_once, wait_secs, with_harness};
+use super::harness::{
+    Harness, ScriptedResponse, key, poll_once, settings, wait_secs, with_harness,
+};
 use crate::{
     engine::{AcquireOptions, EngineError, LeaseInfo, MAX_LISTED, SignOfLife},
     metrics::BackendOperation,
@@ -178,6 +180,35 @@ fn the_overview_and_the_gauges_show_the_oldest_lease_and_waiter() {
         assert!((6.0..=11.0).contains(&lease_age), "{lease_age}");
         assert!((lease_age - waiter_age - 5.0).abs() < 0.001, "{waiter_age}");
     });
+}
+
+#[test]
+fn one_scan_of_the_leases_updates_the_gauges_of_all_policies() {
+    for count in [3, 30] {
+        with_harness(SPEC, async |harness| {
+            let engine = &harness.engine;
+            let names: Vec<String> = (0..count).map(|number| format!("p{number}")).collect();
+            harness.apply_policies(names.iter().map(|name| settings(name, SPEC)).collect());
+
+            // The first policy has no lease.
+            for name in &names[1..] {
+                let policy = engine.find_policy(name).unwrap();
+                let acquire = engine.begin_acquire(&policy, key("k"), AcquireOptions::default());
+                harness.finish(acquire.unwrap()).await.unwrap();
+            }
+
+            let before = engine.state().leases.scans.get();
+            harness.advance_secs(10).await;
+            assert_eq!(engine.state().leases.scans.get() - before, 2);
+
+            let mut ages = harness.metric_lines("pawl_oldest_lease_age_seconds");
+            ages.retain(|line| line.ends_with(" 0"));
+            assert!(
+                matches!(&ages[..], [it] if it.contains(r#""p0""#)),
+                "{ages:?}"
+            );
+        });
+    }
 }
 
 #[test]

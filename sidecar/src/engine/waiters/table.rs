@@ -209,15 +209,20 @@ impl WaiterTable {
         }
     }
 
+    /// Returns the waiters that are queued for a key, in no particular order.
+    pub(crate) fn queued(&self) -> impl Iterator<Item = &Waiter> {
+        let waiters = self.entries.values();
+        waiters.filter(|waiter| waiter.queue_guard.is_some())
+    }
+
     /// Returns the waiters that are queued for a key of this backend or a related one, in no
     /// particular order.
     pub(crate) fn queued_at<'a>(
         &'a self,
         backend: &'a Rc<PolicyBackend>,
     ) -> impl Iterator<Item = &'a Waiter> {
-        self.entries
-            .values()
-            .filter(|waiter| waiter.queue_guard.is_some() && waiter.backend.is_related_to(backend))
+        self.queued()
+            .filter(|waiter| waiter.backend.is_related_to(backend))
     }
 
     /// Returns the waiters that have no result yet, newest first. If `only_backend` is set, the
