@@ -23,6 +23,7 @@ mod advisory {
             breaks::breaks_of_many_keys_at_once_all_succeed,
             bursts::stalls_cause_no_refusal,
             bursts::jitter_causes_no_refusal,
+            bursts::large_jitter_refuses_a_minority,
             bursts::distance_causes_few_refusals,
             bursts::lists_of_all_keys_cause_no_refusal,
             floods::a_flood_on_a_slow_server_costs_no_lease,

@@ -37,6 +37,14 @@ pub(crate) async fn jitter_causes_no_refusal(backend: &str) {
     assert_no_refusal(&start(backend, NEARBY / 2, Some(jitter)).await).await;
 }
 
+/// A round trip takes 5 to 200 ms. That is beyond the limit of Postgres, where a call also waits
+/// for the batch before it.
+pub(crate) async fn large_jitter_refuses_a_minority(backend: &str) {
+    let jitter = Impairment::Jitter(Duration::from_micros(97_500));
+    let refused = count_refusals(&start(backend, NEARBY / 2, Some(jitter)).await).await;
+    assert!(refused < BURST_SIZE * BURSTS as usize / 2, "{refused}");
+}
+
 pub(crate) async fn distance_causes_no_refusal(backend: &str) {
     assert_no_refusal(&start(backend, DELAY, None).await).await;
 }
