@@ -1,6 +1,6 @@
 //! What one Sentinel says about the primary.
 
-use std::{collections::HashMap, time::Duration};
+use std::{collections::HashMap, net::IpAddr, time::Duration};
 
 use redis::Value;
 
@@ -53,6 +53,16 @@ impl PrimaryReport {
     /// Returns whether the primary is the server with this name or, unless it is empty, this id.
     pub(super) fn names(&self, server_name: &str, run_id: &str) -> bool {
         self.address.name() == server_name || (!run_id.is_empty() && self.run_id == run_id)
+    }
+
+    /// Returns whether the address leads to the host of whoever dials it.
+    pub(super) fn is_loopback(&self) -> bool {
+        let ServerAddress::Tcp { host, .. } = &self.address else {
+            return true;
+        };
+        let ip = host.parse().map(|ip: IpAddr| ip.to_canonical());
+        host.eq_ignore_ascii_case("localhost")
+            || ip.is_ok_and(|ip| ip.is_loopback() || ip.is_unspecified())
     }
 
     /// Returns whether both reports name the same server, whatever their epochs.

@@ -122,12 +122,11 @@ impl PrimaryVote {
             }
         }
 
+        let has_witnesses = newest.len() >= self.min_reports;
         let result = match leading_report(&newest) {
             Some((_, votes)) if votes <= newest.len() / 2 => Err(NoPrimary::Tie),
-            Some((leader, _))
-                if newest.len() >= self.min_reports || self.is_plausible(leader, reports) =>
-            {
-                Ok(leader.clone())
+            Some((leader, _)) if has_witnesses || self.is_plausible(leader, reports) => {
+                Ok(self.choose_name(leader, &newest, has_witnesses))
             }
             _ => Err(NoPrimary::TooFewReports),
         };
@@ -141,6 +140,39 @@ impl PrimaryVote {
             self.primary = result.clone().ok();
         }
         result
+    }
+
+    /// Returns the report whose name for the `leader`'s server is dialed.
+    ///
+    /// A Sentinel may know its own pod's Redis by a loopback name, which leads elsewhere on the
+    /// sidecar's host, so any other name is better. Then the most common one wins, but only
+    /// witnesses can replace the name in use.
+    fn choose_name(
+        &self,
+        leader: &PrimaryReport,
+        newest: &[&PrimaryReport],
+        has_witnesses: bool,
+    ) -> PrimaryReport {
+        let agreeing = newest.iter().copied().filter(|it| it.agrees_with(leader));
+        let best = agreeing.max_by_key(|report| {
+            let name = report.address.name();
+            let namesakes = newest.iter().filter(|it| it.address.name() == name);
+            let (is_remote, has_id) = (!report.is_loopback(), !report.run_id.is_empty());
+            (
+                is_remote,
+                namesakes.count(),
+                has_id,
+                Reverse(report.sentinel),
+            )
+        });
+        let best = best.unwrap_or(leader);
+
+        let in_use = self.primary().filter(|known| {
+            let is_other_name = known.address.name() != best.address.name();
+            let is_better = !has_witnesses || (best.is_loopback() && !known.is_loopback());
+            known.epoch == best.epoch && known.agrees_with(best) && is_other_name && is_better
+        });
+        in_use.unwrap_or(best).clone()
     }
 
     /// Returns whether a report needs no witnesses, because it confirms the primary or shows a
@@ -168,19 +200,13 @@ fn newest_reports(reports: &[PrimaryReport]) -> Vec<&PrimaryReport> {
 }
 
 /// Returns the report that most of `reports` agree with, and their number. The order of arrival
-/// does not matter. Of a server's names, the most common one leads, because a Sentinel may know its
-/// own pod's Redis by an address that works only there.
+/// does not matter.
 fn leading_report<'a>(reports: &[&'a PrimaryReport]) -> Option<(&'a PrimaryReport, usize)> {
     let tallies = reports.iter().map(|&report| {
         let votes = reports.iter().filter(|other| other.agrees_with(report));
         (report, votes.count())
     });
-    tallies.max_by_key(|&(report, votes)| {
-        let name = report.address.name();
-        let namesakes = reports.iter().filter(|other| other.address.name() == name);
-        let has_id = !report.run_id.is_empty();
-        (votes, namesakes.count(), has_id, Reverse(report.sentinel))
-    })
+    tallies.max_by_key(|&(report, votes)| (votes, Reverse(report.sentinel)))
 }
 
 #[cfg(test)]

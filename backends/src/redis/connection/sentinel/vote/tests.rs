@@ -12,7 +12,10 @@ fn reports(lookup: &str) -> Vec<PrimaryReport> {
         let (host, run_id) = server.split_once('=').unwrap_or((server, ""));
         PrimaryReport {
             sentinel,
-            address: ServerAddress::Unix(host.into()),
+            address: ServerAddress::Tcp {
+                host: host.to_owned(),
+                port: 6379,
+            },
             epoch: epoch.parse().unwrap(),
             run_id: run_id.to_owned(),
             down_after: Duration::MAX,
@@ -20,6 +23,10 @@ fn reports(lookup: &str) -> Vec<PrimaryReport> {
         }
     };
     lookup.split_whitespace().enumerate().map(report).collect()
+}
+
+fn host(report: &PrimaryReport) -> String {
+    report.address.name().replace(":6379", "")
 }
 
 /// A sidecar's vote, and its clock.
@@ -42,7 +49,7 @@ impl Sidecar {
     #[track_caller]
     fn expect(&mut self, lookup: &str, expected: Result<&str, NoPrimary>) -> &mut Self {
         let result = self.0.record(&reports(lookup), self.1);
-        let name = result.map(|report| report.address.name());
+        let name = result.as_ref().map(host).map_err(|problem| *problem);
         assert_eq!(name, expected.map(str::to_owned), "{lookup}");
         self
     }
@@ -53,7 +60,7 @@ impl Sidecar {
     }
 
     fn primary(&self) -> Option<String> {
-        self.0.primary().map(|report| report.address.name())
+        self.0.primary().map(host)
     }
 
     fn dissenters(&self) -> Vec<usize> {
@@ -135,7 +142,8 @@ fn two_names_agree_if_their_id_is_equal_and_not_empty() {
         .expect("a@0 b@0", Err(Tie))
         .expect("a=x@0 b=y@0", Err(Tie))
         .expect("a=x@0 b=x@0", Ok("a"))
-        .expect("b=x@0", Ok("b"));
+        .expect("b=x@0", Ok("a"))
+        .expect("b=x@0 b=x@0", Ok("b"));
 
     // The server has restarted, and only some Sentinels have noticed.
     Sidecar::new(3).expect("a=x@0 a=y@0", Ok("a"));
@@ -143,6 +151,25 @@ fn two_names_agree_if_their_id_is_equal_and_not_empty() {
     let mut sidecar = Sidecar::new(3);
     sidecar.expect("localhost=x@0 a@0 a=x@0", Ok("a"));
     assert_eq!(sidecar.dissenters(), [0; 0]);
+}
+
+/// On the sidecar's host, such a name leads to no server, or to another one.
+#[test]
+fn a_loopback_name_never_replaces_another() {
+    for local in [
+        "127.0.0.1",
+        "::1",
+        "::ffff:127.0.0.2",
+        "0.0.0.0",
+        "localhost",
+    ] {
+        Sidecar::new(3)
+            .expect(&format!("{local}=x@0 a=x@0"), Ok("a"))
+            .expect(&format!("{local}=x@0 {local}@0 a=x@0"), Ok("a"))
+            .expect(&format!("{local}=x@0"), Ok("a"))
+            .expect(&format!("{local}=x@0 {local}=x@0"), Ok("a"));
+    }
+    Sidecar::new(3).expect("localhost=x@0 localhost=x@0", Ok("localhost"));
 }
 
 #[test]
