@@ -82,7 +82,7 @@ const SINGLE_SLOT_MESSAGE: &str = "the Redis Cluster does not let a script read 
 
 /// Tells a caller that was refused why the pause is so long.
 pub const RECOVERY_PAUSE_NOTE: &str =
-    "on Redis, that takes the longest ttl in recent use, and at least lease.ttl";
+    "on Redis, that takes at least the longest ttl in recent use, and at least lease.ttl";
 
 /// Tells how a test avoids the pause. In a real outage, that would give keys a second holder.
 pub const RECOVERY_PAUSE_TEST_ADVICE: &str = "for tests, set recoveryPause: Disabled in the \
