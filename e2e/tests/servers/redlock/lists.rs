@@ -4,6 +4,7 @@ use pawl_e2e::{
     harness::{LONG_TTL, wait_for},
     server::redis::RedisServer,
 };
+use pawl_lock::mark::MAX_OCCURRENCES;
 
 use super::fixture::{HEAD_KEY, attempt, has_hold, open_backend_at, start_old_nodes};
 
@@ -52,4 +53,22 @@ async fn the_majority_decides_the_state_of_each_key() {
 
     let () = nodes[1].run(&["DEL", HEAD_KEY]);
     assert_eq!(sidecar.list_held("").await.len(), 0);
+}
+
+#[tokio::test]
+async fn pages_of_full_marks_are_listed() {
+    const KEYS: usize = 100;
+    let nodes = start_old_nodes();
+    let runs = (0..MAX_OCCURRENCES).map(|number| format!("{number:032x} 9999999999999"));
+    let mark = format!("pawl1 1 1\nann\nmonday\n{}", Vec::from_iter(runs).join(" "));
+    for number in 0..KEYS {
+        let name = HEAD_KEY.replace("key/a", &number.to_string()) + ":d";
+        for node in &nodes {
+            let () = node.run(&["SET", &name, &mark]);
+        }
+    }
+    let urls = nodes.iter().map(RedisServer::url).collect();
+    let sidecar = open_backend_at(urls, LONG_TTL).await;
+
+    assert_eq!(sidecar.list_marks("").await.len(), KEYS);
 }
