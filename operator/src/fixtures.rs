@@ -1,5 +1,5 @@
-//! Test fixtures: an in-memory API server, and a helper that keeps a manual clock in step with
-//! tokio's paused clock.
+//! Test fixtures: an in-memory API server, a sidecar's status, and a helper that keeps a manual
+//! clock in step with tokio's paused clock.
 
 use std::{collections::BTreeMap, convert::Infallible, sync::Arc, time::Duration};
 
@@ -534,4 +534,19 @@ pub(crate) async fn advance_in_step(clock_handle: &ManualClockHandle, step: Dura
         tokio::time::sleep(step).await;
         clock_handle.advance(step);
     }
+}
+
+/// Returns the `/status` of a sidecar that serves the policy `shop/payments`. `policy_patch` is
+/// merged into that policy's entry.
+pub(crate) fn sidecar_status(identity: &str, policy_patch: &Value) -> Value {
+    let mut policy = json!({
+        "name": "payments", "namespace": "shop", "hash": "fd", "state": "Serving",
+        "earlierBackends": 0, "conditions": [], "findings": [], "losses": {},
+    });
+    json_patch::merge(&mut policy, policy_patch);
+
+    json!({
+        "identity": identity, "uptimeSeconds": 0, "isDraining": false,
+        "policies": [policy], "faults": [],
+    })
 }

@@ -4,10 +4,7 @@ use std::{fmt, time::Duration};
 
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::SliceRandom as _};
 
-use crate::{
-    history::{FaultCost, checker::GuaranteeLevel},
-    programs::other_checkout,
-};
+use crate::history::{FaultCost, checker::GuaranteeLevel};
 
 /// The number of sidecars that share the servers.
 pub const SIDECAR_COUNT: usize = 3;
@@ -164,9 +161,8 @@ impl RoundPlan {
             plan.faults.insert(plan.faults.len() / 2, Fault::GoIdle);
         }
 
-        // This one comes last, so that no failover hides its effect. The previous release never
-        // recovers from it.
-        if backend == BackendSetup::Cluster && other_checkout().is_none() {
+        // This one comes last, so that no failover hides its effect.
+        if backend == BackendSetup::Cluster {
             plan.faults.push(Fault::MoveServer);
         }
         plan

@@ -11,18 +11,20 @@ use tokio::{
 };
 
 use super::*;
+use crate::fixtures::sidecar_status;
 
 /// Runs a fake sidecar that reports serving the policy, and counts its responses in `responses`. It
 /// delays each response, so that the policy is reconciled before the report arrives.
 async fn run_fake_sidecar(listener: TcpListener, responses: &Cell<u32>) {
-    let condition = |name: &str| json!({"type": name, "status": "True", "reason": "Fine"});
+    let condition =
+        |name: &str| json!({"type": name, "status": "True", "reason": "Fine", "message": ""});
     let policy = serde_json::from_value(memory_policy()).unwrap();
     let hash = render::file_hash(&render::config_map(&policy, Some("u-1")));
-    let body = json!({"identity": "app-1", "policies": [{
-        "name": "payments", "namespace": "shop", "state": "Serving", "generation": 4, "observedGeneration": 4,
-        "hash": hash, "conditions": [condition("Accepted"), condition("BackendReady")],
-    }]});
-    let body = body.to_string();
+    let entry = json!({
+        "generation": 4, "observedGeneration": 4, "hash": hash,
+        "conditions": [condition("Accepted"), condition("BackendReady")],
+    });
+    let body = sidecar_status("app-1", &entry).to_string();
     let length = body.len();
     let response = format!("HTTP/1.1 200 OK\r\nContent-Length: {length}\r\n\r\n{body}");
 
