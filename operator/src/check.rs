@@ -27,6 +27,8 @@ use pawl_crds::{
 use pawl_kit::{cli, secrets::describe_kube_error};
 use serde_json::json;
 
+use crate::cli::PROGRAM;
+
 /// The webhook's name in its configuration. The API server quotes it when the webhook denies a
 /// request.
 pub const WEBHOOK_NAME: &str = "inject.pawl.dev";
@@ -51,7 +53,7 @@ struct CheckArgs {
 pub async fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     let args: CheckArgs = match cli::parse(args) {
         Ok(args) => args,
-        Err(code) => return code,
+        Err(error) => return error.report(PROGRAM),
     };
 
     let result = match Client::try_default().await {

@@ -28,14 +28,14 @@ async fn start() -> ExitCode {
 
     let config = match OperatorConfig::from_args(std::env::args_os()) {
         Ok(config) => config,
-        Err(code) => return code,
+        Err(error) => return error.report(PROGRAM),
     };
 
     let options = telemetry::TelemetryOptions {
         service: PROGRAM,
         version: env!("CARGO_PKG_VERSION"),
-        format: config.log_format,
-        filter: config.log_filter.clone(),
+        format: config.log.format,
+        filter: config.log.filter.clone(),
     };
     daemon::run(&options, run::run(config)).await
 }

@@ -129,17 +129,18 @@ async fn collect_status(
     // before the first connection. A check of only the files never connects, so any directory will
     // do as a placeholder.
     let secrets = config
+        .flags
         .secrets
         .clone()
         .or_else(|| (scope == CheckScope::Files).then(|| ".".into()));
     let engine = Engine::new(engine::EngineConfig {
         opener: Box::new(
             BuiltinBackends::new(&clock, config.identity.clone(), secrets)
-                .with_trust(config.trust.clone()),
+                .with_trust(config.flags.trust()),
         ),
         clock,
         identity: config.identity.clone(),
-        limits: config.limits,
+        limits: config.flags.limits(),
         metrics: metrics.clone(),
         readiness: Readiness::new(),
     });

@@ -13,12 +13,11 @@ use std::{
     time::Duration,
 };
 
-use clap::Parser;
+use clap::{Parser, builder::TypedValueParser};
 use pawl_crds::{ApiDuration, LeaderKey, names::DEFAULT_ADMIN_PORT};
 use pawl_kit::{
-    cli::{self, LogArgs},
+    cli::{self, LogArgs, UsageError, path_parser},
     config::{ConfigError, SettingName, parse_address, parse_number, resolve_identity},
-    telemetry::{LogFilter, LogFormat},
 };
 use pawl_lock::Owner;
 
@@ -69,26 +68,33 @@ Exit codes:
 
 /// Distributed locks for the application next to it: one HTTP call acquires a lock, and the sidecar
 /// keeps renewing it and reports if it is lost.
+#[derive(Parser)]
+#[command(name = PROGRAM, version, after_help = EXAMPLES, max_term_width = 110)]
+struct Args {
+    #[command(flatten)]
+    policies: PolicySourceArgs,
+    #[command(flatten)]
+    flags: SidecarFlags,
+}
+
+/// All flags except those that select the policies.
 #[expect(
     clippy::doc_markdown,
     reason = "the doc comments are help text, where backticks would be noise"
 )]
 #[expect(clippy::struct_excessive_bools, reason = "each is a flag")]
-#[derive(Parser)]
-#[command(name = PROGRAM, version, after_help = EXAMPLES, max_term_width = 110)]
-pub struct Args {
-    #[command(flatten)]
-    policies: PolicySourceArgs,
+#[derive(clap::Args, Clone, Debug)]
+pub struct SidecarFlags {
     /// Directory of secrets: DIR/<policy>/{username,password,ca.crt,tls.crt,tls.key}, and
     /// sentinel-username and sentinel-password; re-read when they change
     #[arg(
         long,
         env = "PAWL_SECRETS",
         value_name = "DIR",
+        value_parser = directory_parser(),
         help_heading = "Policies"
     )]
-    #[arg(value_parser = pawl_kit::cli::path_parser())]
-    secrets: Option<PathBuf>,
+    pub secrets: Option<PathBuf>,
     /// Protect credentials from users who can edit the policies, as an injected sidecar does:
     /// secrets are read from DIR/<policy>/<name of the Secret>/, and this process's cloud identity
     /// is sent only over HTTPS, to S3, Google Cloud Storage and --cloud-identity-hosts
@@ -141,28 +147,29 @@ pub struct Args {
         env = "PAWL_LISTEN",
         value_name = "IP:PORT",
         default_value = "127.0.0.1:4600",
+        value_parser = parse_address,
         help_heading = "Lock API"
     )]
-    listen: String,
+    pub listen: SocketAddr,
     /// Unix socket on which to serve the lock API, in addition to --listen
     #[arg(
         long,
         env = "PAWL_SOCKET",
         value_name = "PATH",
+        value_parser = path_parser(),
         help_heading = "Lock API"
     )]
-    #[arg(value_parser = pawl_kit::cli::path_parser())]
-    socket: Option<PathBuf>,
+    pub socket: Option<PathBuf>,
     /// File with the pod's bearer token, which policies with `sidecar.auth: Token` require; created
     /// if it does not exist
     #[arg(
         long,
         env = "PAWL_TOKEN_FILE",
         value_name = "PATH",
+        value_parser = path_parser(),
         help_heading = "Lock API"
     )]
-    #[arg(value_parser = pawl_kit::cli::path_parser())]
-    token_file: Option<PathBuf>,
+    pub token_file: Option<PathBuf>,
     /// Let all users read the token file and use the socket, not only the files' group. Use this
     /// only on volumes that are private to the pod: any user that can reach the files can acquire
     /// locks
@@ -171,10 +178,10 @@ pub struct Args {
     /// Copy the `pawl` binary from this program's directory to this path before serving; an
     /// existing file is kept
     #[arg(long, env = "PAWL_COPY_CLI", value_name = "PATH", hide = true)]
-    copy_cli: Option<PathBuf>,
+    pub copy_cli: Option<PathBuf>,
     /// Report the fencing token of an exclusive lease of this key in /status, for the operator
     #[arg(long, env = "PAWL_LEADER", value_name = "POLICY/KEY", hide = true)]
-    leader: Option<LeaderKey>,
+    pub leader: Option<LeaderKey>,
 
     /// Address of /livez, /readyz, /metrics and /status. Default: 127.0.0.1:4601, or 0.0.0.0:4601
     /// in a Kubernetes pod
@@ -182,9 +189,10 @@ pub struct Args {
         long,
         env = "PAWL_ADMIN",
         value_name = "IP:PORT",
+        value_parser = parse_address,
         help_heading = "Operation"
     )]
-    admin: Option<String>,
+    admin: Option<SocketAddr>,
     /// How long leases stay valid after SIGTERM before they are lost as `draining`. At most 1h. A
     /// lease with an event stream is released after its `lost` event, and any other one expires
     #[arg(
@@ -192,15 +200,17 @@ pub struct Args {
         env = "PAWL_DRAIN_TIMEOUT",
         value_name = "DURATION",
         default_value = "0s",
+        value_parser = parse_drain_timeout,
         help_heading = "Operation"
     )]
-    drain_timeout: String,
+    pub drain_timeout: Duration,
     /// Replace keys in the log with the first 16 digits of their SHA-256 hash, for keys that
     /// contain personal data. The debug log still shows the keys
     #[arg(long, env = "PAWL_HASH_KEYS", help_heading = "Operation")]
-    hash_keys: bool,
+    pub hash_keys: bool,
+    /// The format and the filter of the log.
     #[command(flatten)]
-    log: LogArgs,
+    pub log: LogArgs,
 
     /// Maximum number of keys held or waited for at the same time, across all policies
     #[arg(
@@ -208,27 +218,75 @@ pub struct Args {
         env = "PAWL_MAX_KEYS",
         value_name = "N",
         default_value = "40000",
+        value_parser = parse_limit,
         help_heading = "Limits"
     )]
-    max_keys: String,
+    max_keys: usize,
     /// Maximum number of concurrent leases, across all policies
     #[arg(
         long,
         env = "PAWL_MAX_LEASES",
         value_name = "N",
         default_value = "40000",
+        value_parser = parse_limit,
         help_heading = "Limits"
     )]
-    max_leases: String,
+    max_leases: usize,
     /// Maximum number of concurrent waiters, across all policies
     #[arg(
         long,
         env = "PAWL_MAX_WAITERS",
         value_name = "N",
         default_value = "10000",
+        value_parser = parse_limit,
         help_heading = "Limits"
     )]
-    max_waiters: String,
+    max_waiters: usize,
+}
+
+impl SidecarFlags {
+    /// Returns what to check, if the sidecar is to exit after that instead of serving the policies.
+    pub fn check_scope(&self) -> Option<CheckScope> {
+        self.check.is_some().then_some(if self.check_backends {
+            CheckScope::Backends
+        } else {
+            CheckScope::Files
+        })
+    }
+
+    /// Returns whether credentials are kept from those who may edit the policies.
+    pub fn trust(&self) -> PolicyTrust {
+        if self.untrusted_policies {
+            PolicyTrust::Untrusted {
+                cloud_identity_hosts: self.cloud_identity_hosts.clone(),
+            }
+        } else {
+            PolicyTrust::Trusted
+        }
+    }
+
+    /// Returns which users may use the socket and read the token file.
+    pub const fn file_access(&self) -> FileAccess {
+        if self.shared_files {
+            FileAccess::Everyone
+        } else {
+            FileAccess::Group
+        }
+    }
+
+    /// Returns the address of the admin server.
+    pub fn admin_address(&self) -> SocketAddr {
+        self.admin.unwrap_or_else(default_admin_address)
+    }
+
+    /// Returns the limits that apply across all policies.
+    pub const fn limits(&self) -> EngineLimits {
+        EngineLimits {
+            keys: self.max_keys,
+            leases: self.max_leases,
+            waiters: self.max_waiters,
+        }
+    }
 }
 
 /// What `--check` verifies.
@@ -243,48 +301,17 @@ pub enum CheckScope {
 /// The sidecar's validated configuration.
 #[derive(Clone, Debug)]
 pub struct SidecarConfig {
-    /// If set, check the policies and exit instead of serving them.
-    pub check: Option<CheckScope>,
-    /// Where the policies come from. With `check`, it is a directory or manifests.
+    /// Where the policies come from. With `--check`, it is a directory or manifests.
     pub policies: PolicySource,
-    /// The directory that contains a subdirectory of secrets for each policy.
-    pub secrets: Option<PathBuf>,
-    /// Whether credentials are kept from those who may edit the policies.
-    pub trust: PolicyTrust,
     /// The sidecar's name, which is the default owner of its leases.
     pub identity: Owner,
-    /// The TCP address of the lock API. It is a loopback address, except with `--dev`.
-    pub listen: SocketAddr,
-    /// The path of the lock API's Unix socket.
-    pub socket: Option<PathBuf>,
-    /// The file that contains the bearer token.
-    pub token_file: Option<PathBuf>,
-    /// Which users may use the socket and read the token file.
-    pub file_access: FileAccess,
-    /// The path to which the `pawl` binary is copied at startup.
-    pub copy_cli: Option<PathBuf>,
-    /// The key whose fencing token `/status` reports.
-    pub leader: Option<LeaderKey>,
-    /// The address of the admin server.
-    pub admin: SocketAddr,
-    /// How long leases stay valid after SIGTERM.
-    pub drain_timeout: Duration,
-    /// Whether warnings show the digests of keys instead of the keys.
-    pub hash_keys: bool,
-    /// The format of log lines.
-    pub log_format: LogFormat,
-    /// The filter that selects which events are logged.
-    pub log_filter: LogFilter,
-    /// The limits that apply across all policies.
-    pub limits: EngineLimits,
+    /// All other settings.
+    pub flags: SidecarFlags,
 }
 
 const CHECK: SettingName = SettingName::new("--check", "PAWL_CHECK");
-const SECRETS: SettingName = SettingName::new("--secrets", "PAWL_SECRETS");
 const IDENTITY: SettingName = SettingName::new("--identity", "PAWL_IDENTITY");
 const LISTEN: SettingName = SettingName::new("--listen", "PAWL_LISTEN");
-pub(crate) const ADMIN: SettingName = SettingName::new("--admin", "PAWL_ADMIN");
-const DRAIN_TIMEOUT: SettingName = SettingName::new("--drain-timeout", "PAWL_DRAIN_TIMEOUT");
 
 /// The maximum value of `--drain-timeout`.
 const MAX_DRAIN_TIMEOUT: Duration = Duration::from_hours(1);
@@ -296,104 +323,41 @@ impl SidecarConfig {
     /// Returns the exit code after printing the help or an error message: 0 for `--help` and
     /// `--version`, or 64 for an invalid configuration.
     pub fn from_args(args: impl IntoIterator<Item = OsString>) -> Result<Self, ExitCode> {
-        let args: Args = cli::parse(args)?;
-        let is_private = args.policies.is_private();
-        Self::try_from(args).map_err(|error| {
-            if is_private {
-                private::announce_error(&error)
-            } else {
-                error.report(PROGRAM)
-            }
+        // After an invalid value, clap does not say which other flags were given.
+        let args: Vec<_> = args.into_iter().collect();
+        let is_private = args.iter().any(|arg| arg == "--private");
+
+        Self::parse(args).map_err(|error| match error {
+            UsageError::Setting(error) if is_private => private::announce_error(&error),
+            error => error.report(PROGRAM),
         })
     }
-}
 
-impl TryFrom<Args> for SidecarConfig {
-    type Error = ConfigError;
+    /// Lets clap parse each flag, and then makes the checks that involve several of them.
+    fn parse(args: impl IntoIterator<Item = OsString>) -> Result<Self, UsageError> {
+        let Args { policies, flags } = cli::parse(args)?;
 
-    fn try_from(args: Args) -> Result<Self, ConfigError> {
-        let Args {
-            policies,
-            secrets,
-            untrusted_policies,
-            cloud_identity_hosts,
-            check,
-            check_backends,
-            identity,
-            listen,
-            socket,
-            token_file,
-            shared_files,
-            copy_cli,
-            leader,
-            admin,
-            drain_timeout,
-            hash_keys,
-            log,
-            max_keys,
-            max_leases,
-            max_waiters,
-        } = args;
-
-        let (log_format, log_filter) = log.validate()?;
-        let parse_limit = |flag, env, text: &str| {
-            parse_number(SettingName::new(flag, env), text, 1..=1_000_000_usize)
+        let policies = match &flags.check {
+            Some(paths) => source_to_check(paths, policies)?,
+            None => policies.into_source()?,
         };
-        let scope = if check_backends {
-            CheckScope::Backends
-        } else {
-            CheckScope::Files
-        };
-        let (policies, check) = match check {
-            Some(paths) => (source_to_check(paths, policies)?, Some(scope)),
-            None => (policies.into_source()?, None),
-        };
+        check_listen_address(flags.listen, &policies)?;
 
         Ok(Self {
-            check,
-            listen: parse_listen_address(&listen, &policies)?,
             policies,
-            secrets: secrets
-                .map(|dir| check_directory(SECRETS, dir))
-                .transpose()?,
-            trust: if untrusted_policies {
-                PolicyTrust::Untrusted {
-                    cloud_identity_hosts,
-                }
-            } else {
-                PolicyTrust::Trusted
-            },
-            identity: parse_identity(identity.as_deref())?,
-            socket,
-            token_file,
-            file_access: if shared_files {
-                FileAccess::Everyone
-            } else {
-                FileAccess::Group
-            },
-            copy_cli,
-            leader,
-            admin: parse_admin_address(admin.as_deref())?,
-            drain_timeout: parse_drain_timeout(&drain_timeout)?,
-            hash_keys,
-            log_format,
-            log_filter,
-            limits: EngineLimits {
-                keys: parse_limit("--max-keys", "PAWL_MAX_KEYS", &max_keys)?,
-                leases: parse_limit("--max-leases", "PAWL_MAX_LEASES", &max_leases)?,
-                waiters: parse_limit("--max-waiters", "PAWL_MAX_WAITERS", &max_waiters)?,
-            },
+            identity: parse_identity(flags.identity.as_deref())?,
+            flags,
         })
     }
 }
 
 /// Returns what `--check` reads: its own paths, or else the directory of `--policies`.
 fn source_to_check(
-    paths: Vec<PathBuf>,
+    paths: &[PathBuf],
     policies: PolicySourceArgs,
 ) -> Result<PolicySource, ConfigError> {
     if !paths.is_empty() {
-        return Ok(PolicySource::Manifests(paths));
+        return Ok(PolicySource::Manifests(paths.to_vec()));
     }
     if policies.has_directory() {
         return policies.into_source();
@@ -403,14 +367,16 @@ fn source_to_check(
     Err(ConfigError::new(CHECK, "there is nothing to check", remedy))
 }
 
-/// Validates a directory path. It must not be a file, but it need not exist yet, because a mount
-/// can create it later.
-fn check_directory(setting: SettingName, path: PathBuf) -> Result<PathBuf, ConfigError> {
-    if path.as_os_str().is_empty() || path.is_file() {
-        let problem = format!("`{}` is not a directory", path.display());
-        return Err(ConfigError::new(setting, problem, "specify a directory"));
-    }
-    Ok(path)
+/// Returns the parser of a directory's path. It must not be a file, but it need not exist yet,
+/// because a mount can create it later.
+fn directory_parser() -> impl TypedValueParser<Value = PathBuf> {
+    path_parser().try_map(|path| {
+        if path.is_file() {
+            let path = path.display();
+            return Err(format!("`{path}` is not a directory; specify a directory"));
+        }
+        Ok(path)
+    })
 }
 
 fn parse_identity(name: Option<&str>) -> Result<Owner, ConfigError> {
@@ -421,12 +387,11 @@ fn parse_identity(name: Option<&str>) -> Result<Owner, ConfigError> {
     })
 }
 
-/// Parses the address of the lock API. It must be a loopback address, because the API serves any
-/// client that can reach it. Only the locks of `--dev` protect nothing.
-fn parse_listen_address(text: &str, policies: &PolicySource) -> Result<SocketAddr, ConfigError> {
-    let listen = parse_address(LISTEN, text)?;
+/// Checks that the lock API has a loopback address, because it serves any client that can reach
+/// it. Only the locks of `--dev` protect nothing.
+fn check_listen_address(listen: SocketAddr, policies: &PolicySource) -> Result<(), ConfigError> {
     if listen.ip().is_loopback() || matches!(policies, PolicySource::Dev(_)) {
-        return Ok(listen);
+        return Ok(());
     }
 
     let problem = format!("{} is reachable from other machines", listen.ip());
@@ -435,33 +400,27 @@ fn parse_listen_address(text: &str, policies: &PolicySource) -> Result<SocketAdd
     Err(ConfigError::new(LISTEN, problem, remedy))
 }
 
-/// Parses the address of the admin port, which has no authentication. In a pod, the kubelet and
-/// Prometheus must be able to reach it.
-pub(crate) fn parse_admin_address(text: Option<&str>) -> Result<SocketAddr, ConfigError> {
-    match text {
-        Some(text) => parse_address(ADMIN, text),
-        None if is_in_pod() => Ok((Ipv4Addr::UNSPECIFIED, DEFAULT_ADMIN_PORT).into()),
-        None => Ok((Ipv4Addr::LOCALHOST, DEFAULT_ADMIN_PORT).into()),
+/// Returns the default address of the admin port, which has no authentication. In a pod, the
+/// kubelet and Prometheus must be able to reach it.
+pub(crate) fn default_admin_address() -> SocketAddr {
+    if is_in_pod() {
+        (Ipv4Addr::UNSPECIFIED, DEFAULT_ADMIN_PORT).into()
+    } else {
+        (Ipv4Addr::LOCALHOST, DEFAULT_ADMIN_PORT).into()
     }
 }
 
-fn parse_drain_timeout(text: &str) -> Result<Duration, ConfigError> {
-    let invalid = |problem: String| {
-        ConfigError::new(
-            DRAIN_TIMEOUT,
-            problem,
-            "use a duration from 0s to 1h, such as 10s",
-        )
-    };
-
-    let timeout: ApiDuration = text
-        .parse()
-        .map_err(|error: pawl_lock::duration::ParseDurationError| invalid(error.to_string()))?;
-    if timeout.as_std() > MAX_DRAIN_TIMEOUT {
-        return Err(invalid(format!("{timeout} is too long")));
+fn parse_drain_timeout(text: &str) -> Result<Duration, String> {
+    let remedy = "use a duration from 0s to 1h, such as 10s";
+    match text.parse::<ApiDuration>() {
+        Ok(timeout) if timeout.as_std() <= MAX_DRAIN_TIMEOUT => Ok(timeout.as_std()),
+        Ok(timeout) => Err(format!("{timeout} is too long; {remedy}")),
+        Err(error) => Err(format!("{error}; {remedy}")),
     }
+}
 
-    Ok(timeout.as_std())
+fn parse_limit(text: &str) -> Result<usize, String> {
+    parse_number(text, 1..=1_000_000)
 }
 
 #[cfg(test)]

@@ -56,15 +56,15 @@ async fn serve_with_watchdog(config: SidecarConfig) -> io::Result<ExitCode> {
 }
 
 async fn serve(config: SidecarConfig) -> ExitCode {
-    if let Some(scope) = config.check {
+    if let Some(scope) = config.flags.check_scope() {
         return check::run(&config, scope).await;
     }
 
     let options = telemetry::TelemetryOptions {
         service: PROGRAM,
         version: env!("CARGO_PKG_VERSION"),
-        format: config.log_format,
-        filter: config.log_filter.clone(),
+        format: config.flags.log.format,
+        filter: config.flags.log.filter.clone(),
     };
     daemon::run(&options, run::run(config)).await
 }

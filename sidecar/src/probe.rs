@@ -16,9 +16,13 @@ use std::{
     time::Duration,
 };
 
-use pawl_kit::{clock::Clock, config::EX_USAGE};
+use pawl_crds::names::env;
+use pawl_kit::{
+    clock::Clock,
+    config::{EX_USAGE, parse_address},
+};
 
-use crate::cli::{ADMIN, PROGRAM, parse_admin_address};
+use crate::cli::{PROGRAM, default_admin_address};
 
 /// The flag that selects the probe. It must be the first argument.
 pub const FLAG: &str = "--probe";
@@ -36,13 +40,14 @@ const MAX_RESPONSE_BYTES: u64 = 4 * 1024;
 /// Probes the sidecar that listens at `PAWL_ADMIN`. The exit code is 0 if it is ready, 1 if it does
 /// not become ready within 8 s, and 64 if the address is invalid.
 pub fn main() -> ExitCode {
-    let configured = std::env::var(ADMIN.env)
-        .ok()
-        .filter(|text| !text.is_empty());
-    let admin = match parse_admin_address(configured.as_deref()) {
+    let admin = match std::env::var(env::ADMIN) {
+        Ok(text) if !text.is_empty() => parse_address(&text),
+        _ => Ok(default_admin_address()),
+    };
+    let admin = match admin {
         Ok(admin) => admin,
         Err(error) => {
-            eprintln!("{PROGRAM}: {error}");
+            eprintln!("{PROGRAM}: --admin ({}): {error}", env::ADMIN);
             return ExitCode::from(EX_USAGE);
         }
     };

@@ -1,6 +1,10 @@
 //! The common parts of the daemons' command lines.
+//!
+//! Each flag is a typed field with a value parser. A parser's error has the problem and the remedy,
+//! as in "`x` is not a port; use 1 to 65535", and [`parse`] adds the flag and its variable.
 
 use std::{
+    error::Error as _,
     ffi::{OsStr, OsString},
     path::PathBuf,
     process::ExitCode,
@@ -9,52 +13,60 @@ use std::{
 use clap::{
     Args, Command, Parser,
     builder::{PathBufValueParser, Resettable, TypedValueParser},
-    error::{ContextKind, ContextValue},
+    error::{ContextKind, ContextValue, ErrorKind},
 };
 use pawl_lock::invisible::StrayCharacter;
 
 use crate::{
-    config::{ConfigError, EX_USAGE, SettingName, stray_setting_notes},
+    config::{ConfigError, EX_USAGE, stray_setting_notes},
     telemetry::{LogFilter, LogFormat},
 };
 
-const LOG_FORMAT: SettingName = SettingName::new("--log-format", "PAWL_LOG_FORMAT");
-const LOG_LEVEL: SettingName = SettingName::new("--log-level", "PAWL_LOG_LEVEL");
-
 /// The logging flags.
-#[derive(Args, Debug)]
+#[derive(Args, Clone, Debug)]
 pub struct LogArgs {
     /// Format of log lines: text or json
     #[arg(
-        long,
+        long = "log-format",
         env = "PAWL_LOG_FORMAT",
         value_name = "FORMAT",
         default_value = "text",
+        value_parser = parse_log_format,
         help_heading = "Operation"
     )]
-    log_format: String,
+    pub format: LogFormat,
     /// Level of log lines: error, warn, info, debug, trace, or a list such as info,hyper=debug
     #[arg(
-        long,
+        long = "log-level",
         env = "PAWL_LOG_LEVEL",
         value_name = "FILTER",
         default_value = "info",
+        value_parser = parse_log_filter,
         help_heading = "Operation"
     )]
-    log_level: String,
+    pub filter: LogFilter,
 }
 
-/// Parses the command line and the environment. An empty variable is treated as unset, because
-/// templates render a missing value as an empty string.
-///
-/// # Errors
-/// Prints the help or the error message, and returns the code to exit with: 0 for `--help` and
-/// `--version`, and 64 for invalid arguments.
-pub fn parse<A: Parser>(args: impl IntoIterator<Item = OsString>) -> Result<A, ExitCode> {
-    let matches = without_empty_variables(A::command()).try_get_matches_from(args);
-    let parsed = matches.and_then(|matches| A::from_arg_matches(&matches));
+/// Why a daemon exits instead of starting.
+#[derive(Debug, thiserror::Error)]
+pub enum UsageError {
+    /// A setting is invalid.
+    #[error(transparent)]
+    Setting(#[from] ConfigError),
+    /// The command line is malformed, or has `--help` or `--version`.
+    #[error(transparent)]
+    CommandLine(clap::Error),
+}
 
-    parsed.map_err(hide_url).map_err(|error| {
+impl UsageError {
+    /// Prints the help or the error message, and returns the code to exit with: 0 for `--help` and
+    /// `--version`, and otherwise 64.
+    pub fn report(&self, program: &str) -> ExitCode {
+        let error = match self {
+            Self::Setting(error) => return error.report(program),
+            Self::CommandLine(error) => error,
+        };
+
         // Fails only if standard error is closed.
         let _ = error.print();
         if error.use_stderr() {
@@ -63,7 +75,38 @@ pub fn parse<A: Parser>(args: impl IntoIterator<Item = OsString>) -> Result<A, E
         } else {
             ExitCode::SUCCESS
         }
+    }
+}
+
+/// Parses the command line and the environment. An empty variable is treated as unset, because
+/// templates render a missing value as an empty string.
+///
+/// # Errors
+/// Fails for invalid arguments, and for `--help` and `--version`.
+pub fn parse<A: Parser>(args: impl IntoIterator<Item = OsString>) -> Result<A, UsageError> {
+    let mut command = without_empty_variables(A::command());
+    let matches = command.try_get_matches_from_mut(args);
+    let parsed = matches.and_then(|matches| A::from_arg_matches(&matches));
+
+    parsed.map_err(|error| match invalid_setting(&command, &error) {
+        Some(error) => UsageError::Setting(error),
+        None => UsageError::CommandLine(hide_url(error)),
     })
+}
+
+/// Rewords the error of a value parser. The message of clap omits the variable, and always quotes
+/// the value, which may contain a password.
+fn invalid_setting(command: &Command, error: &clap::Error) -> Option<ConfigError> {
+    if error.kind() != ErrorKind::ValueValidation {
+        return None;
+    }
+
+    let usage = error.get(ContextKind::InvalidArg)?.to_string();
+    let arg = command
+        .get_arguments()
+        .find(|arg| arg.to_string() == usage)?;
+    let setting = format!("--{} ({})", arg.get_long()?, arg.get_env()?.display());
+    Some(ConfigError::with_message(setting, error.source()?))
 }
 
 /// Returns the parser of paths. One that ends in an invisible character would silently name another
@@ -99,30 +142,55 @@ fn without_empty_variables(command: Command) -> Command {
         .mut_subcommands(without_empty_variables)
 }
 
-impl LogArgs {
-    /// Validates and parses both flags.
-    ///
-    /// # Errors
-    /// Returns a [`ConfigError`] for the first flag that is invalid.
-    pub fn validate(&self) -> Result<(LogFormat, LogFilter), ConfigError> {
-        let format = match self.log_format.as_str() {
-            "text" => LogFormat::Text,
-            "json" => LogFormat::Json,
-            _ => {
-                return Err(ConfigError::new(
-                    LOG_FORMAT,
-                    "unknown log format",
-                    "use text or json",
-                ));
-            }
-        };
+fn parse_log_format(text: &str) -> Result<LogFormat, &'static str> {
+    match text {
+        "text" => Ok(LogFormat::Text),
+        "json" => Ok(LogFormat::Json),
+        _ => Err("unknown log format; use text or json"),
+    }
+}
 
-        let filter = self.log_level.parse().map_err(|error: String| {
-            let remedy =
-                "use error, warn, info, debug or trace, or a list such as info,hyper=debug";
-            ConfigError::new(LOG_LEVEL, error, remedy)
-        })?;
+fn parse_log_filter(text: &str) -> Result<LogFilter, String> {
+    let remedy = "use error, warn, info, debug or trace, or a list such as info,hyper=debug";
+    text.parse().map_err(|error| format!("{error}; {remedy}"))
+}
 
-        Ok((format, filter))
+#[cfg(test)]
+mod tests {
+    use std::net::SocketAddr;
+
+    use super::*;
+    use crate::config::parse_address;
+
+    #[derive(Parser, Debug)]
+    struct Flags {
+        #[arg(long, env = "PAWL_LISTEN", value_parser = parse_address)]
+        listen: Option<SocketAddr>,
+        #[command(flatten)]
+        log: LogArgs,
+    }
+
+    fn error_for(argument: &str) -> UsageError {
+        parse::<Flags>(["pawl-test".into(), argument.into()]).unwrap_err()
+    }
+
+    #[test]
+    fn an_error_names_the_flag_the_variable_and_the_remedy() {
+        let error = error_for("--listen=localhost:4600");
+        assert_eq!(
+            error.to_string(),
+            "--listen (PAWL_LISTEN): `localhost:4600` is not a valid address; use IP:PORT, such as \
+             127.0.0.1:4600 or [::1]:4600"
+        );
+        assert_eq!(error.report("pawl-test"), ExitCode::from(64));
+    }
+
+    #[test]
+    fn only_its_parser_can_quote_a_value() {
+        let error = error_for("--log-format=redis://:hunter2@cache");
+        assert_eq!(
+            error.to_string(),
+            "--log-format (PAWL_LOG_FORMAT): unknown log format; use text or json"
+        );
     }
 }

@@ -15,7 +15,8 @@ pub const EX_USAGE: u8 = 64;
 /// The maximum length of an identity in bytes, which is the limit for DNS names.
 const MAX_IDENTITY_BYTES: usize = 253;
 
-/// The flag and the environment variable of a setting, displayed as `--listen (PAWL_LISTEN)`.
+/// The flag and the environment variable of a setting, displayed as `--listen (PAWL_LISTEN)`. Only
+/// checks that no value parser can make need one.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub struct SettingName {
     /// The flag, including its dashes, or `None` if the setting has only an environment variable.
@@ -51,11 +52,10 @@ impl fmt::Display for SettingName {
 /// An invalid setting, with the problem and the remedy. It must not quote a setting that may
 /// contain a password.
 #[derive(Clone, PartialEq, Eq, Debug, thiserror::Error)]
-#[error("{setting}: {problem}; {remedy}")]
+#[error("{setting}: {message}")]
 pub struct ConfigError {
-    setting: SettingName,
-    problem: String,
-    remedy: String,
+    setting: String,
+    message: String,
 }
 
 impl ConfigError {
@@ -66,10 +66,14 @@ impl ConfigError {
         problem: impl Into<String>,
         remedy: impl Into<String>,
     ) -> Self {
+        Self::with_message(setting, format!("{}; {}", problem.into(), remedy.into()))
+    }
+
+    /// Creates an error from that of a value parser, which has both the problem and the remedy.
+    pub fn with_message(setting: impl fmt::Display, message: impl fmt::Display) -> Self {
         Self {
-            setting,
-            problem: problem.into(),
-            remedy: remedy.into(),
+            setting: setting.to_string(),
+            message: message.to_string(),
         }
     }
 
@@ -89,39 +93,29 @@ pub fn stray_setting_notes() -> String {
 /// Parses an IP address and a port, such as `127.0.0.1:4600` or `[::1]:4600`. Host names are
 /// rejected, because a daemon must be able to listen without a resolver. With port 0 the system
 /// chooses a port.
-pub fn parse_address(setting: SettingName, text: &str) -> Result<SocketAddr, ConfigError> {
+pub fn parse_address(text: &str) -> Result<SocketAddr, String> {
     text.trim().parse().map_err(|_| {
-        ConfigError::new(
-            setting,
-            format!("`{}` is not a valid address", escape_for_message(text)),
-            "use IP:PORT, such as 127.0.0.1:4600 or [::1]:4600",
+        format!(
+            "`{}` is not a valid address; use IP:PORT, such as 127.0.0.1:4600 or [::1]:4600",
+            escape_for_message(text)
         )
     })
 }
 
 /// Parses an integer and checks that it is within `range`.
-pub fn parse_number<T>(
-    setting: SettingName,
-    text: &str,
-    range: RangeInclusive<T>,
-) -> Result<T, ConfigError>
+pub fn parse_number<T>(text: &str, range: RangeInclusive<T>) -> Result<T, String>
 where
     T: FromStr + PartialOrd + fmt::Display,
 {
-    text.trim()
-        .parse()
-        .ok()
-        .filter(|value| range.contains(value))
-        .ok_or_else(|| {
-            ConfigError::new(
-                setting,
-                format!(
-                    "`{}` is not a number in the allowed range",
-                    escape_for_message(text)
-                ),
-                format!("use a value from {} to {}", range.start(), range.end()),
-            )
-        })
+    match text.trim().parse() {
+        Ok(value) if range.contains(&value) => Ok(value),
+        _ => Err(format!(
+            "`{}` is not a number in the allowed range; use a value from {} to {}",
+            escape_for_message(text),
+            range.start(),
+            range.end()
+        )),
+    }
 }
 
 /// Determines the name of this process, which is the default owner of its locks.
@@ -191,23 +185,9 @@ mod tests {
     const LISTEN: SettingName = SettingName::new("--listen", "PAWL_LISTEN");
 
     #[test]
-    fn an_error_names_the_flag_the_variable_and_the_remedy() {
-        let error = parse_address(LISTEN, "localhost:4600").unwrap_err();
-        assert_eq!(
-            error.to_string(),
-            "--listen (PAWL_LISTEN): `localhost:4600` is not a valid address; use IP:PORT, such as 127.0.0.1:4600 or \
-             [::1]:4600"
-        );
-        assert_eq!(
-            format!("{:?}", error.report("pawl-test")),
-            format!("{:?}", ExitCode::from(64))
-        );
-    }
-
-    #[test]
     fn addresses_need_an_ip_and_a_port() {
-        assert_eq!(parse_address(LISTEN, " 127.0.0.1:0 ").unwrap().port(), 0);
-        assert!(parse_address(LISTEN, "[::1]:4600").unwrap().is_ipv6());
+        assert_eq!(parse_address(" 127.0.0.1:0 ").unwrap().port(), 0);
+        assert!(parse_address("[::1]:4600").unwrap().is_ipv6());
         for bad in [
             "",
             ":4600",
@@ -217,7 +197,7 @@ mod tests {
             "127.0.0.1:65536",
             "127.0.0.1:-1",
         ] {
-            assert!(parse_address(LISTEN, bad).is_err(), "{bad}");
+            assert!(parse_address(bad).is_err(), "{bad}");
         }
     }
 
@@ -235,7 +215,10 @@ mod tests {
         assert_eq!(resolve(Some(""), Some("b")), Some(Ok("b".to_owned())));
         assert_eq!(resolve(None, None), None);
         for bad in ["a b", "a\nb", "ü", &"x".repeat(254)] {
-            assert_eq!(resolve(None, Some(bad)).unwrap().unwrap_err().setting, POD);
+            assert_eq!(
+                resolve(None, Some(bad)).unwrap().unwrap_err().setting,
+                POD.env
+            );
         }
 
         assert_eq!(resolve_identity(LISTEN, Some("me")), Ok("me".to_owned()));
@@ -248,14 +231,13 @@ mod tests {
     proptest! {
         #[test]
         fn numbers_outside_of_their_range_are_refused(value in any::<i64>(), low in -100_i64..0, high in 0_i64..100) {
-            let parsed = parse_number(LISTEN, &value.to_string(), low..=high);
+            let parsed = parse_number(&value.to_string(), low..=high);
             prop_assert_eq!(parsed.ok(), (low..=high).contains(&value).then_some(value));
         }
 
         #[test]
         fn any_text_stays_on_one_short_line(text in "(?s).{0,300}") {
-            if let Err(error) = parse_number(LISTEN, &text, 0..=9) {
-                let line = error.to_string();
+            if let Err(line) = parse_number(&text, 0..=9) {
                 prop_assert!(!line.contains('\n') && line.len() < 1000);
             }
         }

@@ -15,9 +15,8 @@ fn parse_args(extra: &[&str]) -> Result<OperatorConfig, String> {
     };
     let kept = required.iter().filter(|argument| !is_overridden(argument));
 
-    let args =
-        OperatorArgs::try_parse_from(kept.chain(extra)).map_err(|error| error.to_string())?;
-    OperatorConfig::try_from(args).map_err(|error| error.to_string())
+    let args = kept.chain(extra).map(OsString::from);
+    OperatorConfig::from_args(args).map_err(|error| error.to_string())
 }
 
 #[test]
@@ -25,7 +24,7 @@ fn defaults_apply() {
     let config = parse_args(&[]).unwrap();
 
     assert_eq!(config.release, "pawl");
-    assert_eq!(config.webhook_configuration, "00-pawl-inject");
+    assert_eq!(config.webhook_configuration(), "00-pawl-inject");
     assert!(config.watch_namespaces.is_empty());
     assert_eq!(config.webhook_listen.to_string(), "[::]:8443");
     assert_eq!(config.admin.to_string(), "[::]:4601");
@@ -55,7 +54,7 @@ fn injection_defaults_can_be_overridden() {
     assert_eq!(defaults.user, None);
     assert!(defaults.bypass_mesh);
     // Linkerd's two default lists are kept next to the one for Istio.
-    let ports: Vec<_> = defaults.mesh_ports.values().collect();
+    let ports: Vec<_> = defaults.excluded_mesh_ports().into_values().collect();
     assert_eq!(ports, ["4567,4568", "4567,4568", "9000,9001"]);
 }
 

@@ -144,8 +144,8 @@ fn inject(
             mesh::HTTPS_PORT
         ));
     }
-    for (name, list) in
-        mesh::port_list_updates(pod, &excluded, &defaults.mesh_ports, namespace_annotations)
+    let mesh_ports = defaults.excluded_mesh_ports();
+    for (name, list) in mesh::port_list_updates(pod, &excluded, &mesh_ports, namespace_annotations)
     {
         let existing = pod.annotations().and_then(|all| all.get(name));
         builder.set(&["metadata", "annotations", name], existing, list.into());

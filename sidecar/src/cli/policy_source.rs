@@ -14,7 +14,7 @@ use serde_json::{Value, json};
 
 use super::{
     backend_url::{BackendUrl, ReadVariable, SEE_URLS, prefer_tls_field},
-    check_directory,
+    directory_parser,
 };
 use crate::{policy::InlinePolicy, private};
 
@@ -38,7 +38,7 @@ pub(super) struct PolicySourceArgs {
         value_name = "DIR",
         help_heading = "Policies"
     )]
-    #[arg(value_parser = pawl_kit::cli::path_parser())]
+    #[arg(value_parser = directory_parser())]
     policies: Option<PathBuf>,
     /// Serve one policy, named `default`, on this backend: memory, kubernetes, redis://…,
     /// rediss://…, redlock:A,B,C, sentinel:NAME@A,B,C, cluster:A,B,C, postgres://…, etcd://A,B,C,
@@ -102,10 +102,6 @@ pub enum PolicySource {
 }
 
 impl PolicySourceArgs {
-    pub(super) const fn is_private(&self) -> bool {
-        self.private
-    }
-
     pub(super) const fn has_directory(&self) -> bool {
         self.policies.is_some()
     }
@@ -140,7 +136,7 @@ impl PolicySourceArgs {
         };
         match (self.policies, url, self.dev) {
             (Some(_), None, false) if !assignments.is_empty() => conflict(SET, POLICIES),
-            (Some(dir), None, false) => check_directory(POLICIES, dir).map(PolicySource::Directory),
+            (Some(dir), None, false) => Ok(PolicySource::Directory(dir)),
             (None, Some(url), false) => {
                 let url = parse_url(&url, &|name| std::env::var(name).ok())?;
                 if (self.backend.is_some() || self.from_argument) && url.has_password {

@@ -4,8 +4,7 @@ use super::*;
 
 fn parse(args: &[&str]) -> Result<SidecarConfig, String> {
     let args = std::iter::once(PROGRAM).chain(args.iter().copied());
-    let args = Args::try_parse_from(args).map_err(|error| error.to_string())?;
-    SidecarConfig::try_from(args).map_err(|error| error.to_string())
+    SidecarConfig::parse(args.map(OsString::from)).map_err(|error| error.to_string())
 }
 
 fn directory(config: &SidecarConfig) -> &str {
@@ -19,10 +18,10 @@ fn directory(config: &SidecarConfig) -> &str {
 fn only_the_policy_directory_is_required() {
     let config = parse(&["--policies", "/p"]).unwrap();
     assert_eq!(directory(&config), "/p");
-    assert_eq!(config.listen.to_string(), "127.0.0.1:4600");
-    assert_eq!(config.admin.port(), 4601);
-    assert_eq!(config.drain_timeout, Duration::ZERO);
-    assert_eq!(config.limits, EngineLimits::default());
+    assert_eq!(config.flags.listen.to_string(), "127.0.0.1:4600");
+    assert_eq!(config.flags.admin_address().port(), 4601);
+    assert_eq!(config.flags.drain_timeout, Duration::ZERO);
+    assert_eq!(config.flags.limits(), EngineLimits::default());
 
     let error = parse(&[]).unwrap_err();
     assert!(
@@ -34,7 +33,7 @@ fn only_the_policy_directory_is_required() {
 #[test]
 fn policies_have_one_source_and_only_dev_may_leave_the_loopback() {
     assert!(parse(&["--dev", "--listen", "0.0.0.0:4600"]).is_ok());
-    assert!(parse(&["--dev"]).unwrap().listen.ip().is_loopback());
+    assert!(parse(&["--dev"]).unwrap().flags.listen.ip().is_loopback());
 
     for (args, expected) in [
         ("--backend memory --listen 0.0.0.0:4600", "is reachable"),
@@ -99,14 +98,17 @@ fn errors_name_the_invalid_setting() {
 fn every_flag_has_an_environment_variable_and_help_text() {
     let command = Args::command();
     for argument in command.get_arguments().filter(|it| !it.is_hide_set()) {
-        let name = argument.get_id().as_str();
+        let name = argument.get_long().unwrap();
         if name == "help" || name == "version" {
             continue;
         }
         // Two variables are read without clap.
         if !["backend", "set"].contains(&name) {
             let env = argument.get_env().and_then(|env| env.to_str()).unwrap();
-            assert_eq!(env, format!("PAWL_{}", name.to_uppercase()));
+            assert_eq!(
+                env,
+                format!("PAWL_{}", name.to_uppercase().replace('-', "_"))
+            );
         }
         assert!(argument.get_help().is_some(), "{name}");
         assert!(argument.get_help_heading().is_some(), "{name}");
@@ -118,11 +120,11 @@ fn check_needs_no_other_flag_and_connects_only_on_request() {
     let has_own_path = |config: &SidecarConfig| matches!(&config.policies, PolicySource::Manifests(paths) if paths == &[PathBuf::from("/c")]);
     let config = parse(&["--check", "/c"]).unwrap();
     assert!(has_own_path(&config));
-    assert_eq!(config.check, Some(CheckScope::Files));
+    assert_eq!(config.flags.check_scope(), Some(CheckScope::Files));
 
     let config = parse(&["--check", "/c", "--check-backends", "--policies", "/p"]).unwrap();
     assert!(has_own_path(&config));
-    assert_eq!(config.check, Some(CheckScope::Backends));
+    assert_eq!(config.flags.check_scope(), Some(CheckScope::Backends));
 
     assert!(parse(&["--policies", "/p", "--check-backends"]).is_err());
 }
@@ -156,8 +158,8 @@ fn help_has_all_sections_and_a_valid_example() {
 #[test]
 fn file_access_defaults_to_the_group() {
     let config = parse(&["--policies", "/p"]).unwrap();
-    assert_eq!(config.file_access, FileAccess::Group);
+    assert_eq!(config.flags.file_access(), FileAccess::Group);
 
     let config = parse(&["--policies", "/p", "--shared-files"]).unwrap();
-    assert_eq!(config.file_access, FileAccess::Everyone);
+    assert_eq!(config.flags.file_access(), FileAccess::Everyone);
 }

@@ -198,3 +198,20 @@ fn a_bad_url_is_reported_only_to_the_parent() {
         assert!(!error.contains(PASSWORD_START), "{error}");
     }
 }
+
+#[test]
+fn an_invalid_setting_is_reported_only_to_the_parent() {
+    for (variable, value, flag) in [
+        ("PAWL_MAX_KEYS", "0", "--max-keys"),
+        ("PAWL_LOG_LEVEL", "loud", "--log-level"),
+        ("PAWL_SECRETS", "secrets\r", "--secrets"),
+    ] {
+        let temp_dir = tempfile::tempdir().unwrap();
+        let mut command = private_command(temp_dir.path());
+        let output = command.env(variable, value).output().unwrap();
+
+        assert_eq!((output.status.code(), &*output.stderr), (Some(64), &[][..]));
+        let error = serde_json::from_slice::<Value>(&output.stdout).unwrap()["error"].to_string();
+        assert!(error.contains(&format!("{flag} ({variable}): ")), "{error}");
+    }
+}

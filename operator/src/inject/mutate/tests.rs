@@ -332,7 +332,7 @@ fn the_operators_defaults_apply_without_annotations() {
     config.defaults.pull_secrets = vec!["mine".to_owned(), "mirror".to_owned()];
     config.defaults.user = None;
     config.defaults.resources =
-        crate::inject::parse_resources(r#"{"limits":{"ephemeral-storage":"64Mi"}}"#).unwrap();
+        crate::inject::resources::parse(r#"{"limits":{"ephemeral-storage":"64Mi"}}"#).unwrap();
 
     let mut pod = pod_with("/spec/imagePullSecrets", json!([{"name": "mine"}]));
     let mutation = mutate(&config, NAMESPACE, &pod).unwrap();
