@@ -62,6 +62,20 @@ use crate::{
         type_ = "date",
         description = "Time since the policy was created",
         json_path = ".metadata.creationTimestamp"
+    ),
+    // A column shows the first match, which is the condition that `Ready` quotes.
+    printcolumn(
+        name = "Reason",
+        type_ = "string",
+        description = "Why the policy is not ready",
+        json_path = ".status.conditions[?(@.status==\"False\")].reason"
+    ),
+    printcolumn(
+        name = "Message",
+        type_ = "string",
+        priority = "1",
+        description = "Details of the Ready condition",
+        json_path = ".status.conditions[?(@.type==\"Ready\")].message"
     )
 )]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]

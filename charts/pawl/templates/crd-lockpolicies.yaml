@@ -49,6 +49,15 @@ spec:
       jsonPath: .metadata.creationTimestamp
       name: Age
       type: date
+    - description: Why the policy is not ready
+      jsonPath: .status.conditions[?(@.status=="False")].reason
+      name: Reason
+      type: string
+    - description: Details of the Ready condition
+      jsonPath: .status.conditions[?(@.type=="Ready")].message
+      name: Message
+      priority: 1
+      type: string
     name: v1alpha1
     schema:
       openAPIV3Schema:

@@ -92,7 +92,12 @@ fn printer_columns_names_and_scope_are_stable() {
         .map(|column| column["name"].as_str().unwrap().to_uppercase())
         .collect();
 
-    assert_eq!(names, ["READY", "BACKEND", "ORDER", "TTL", "PODS", "AGE"]);
+    assert_eq!(
+        names,
+        [
+            "READY", "BACKEND", "ORDER", "TTL", "PODS", "AGE", "REASON", "MESSAGE"
+        ]
+    );
 
     assert_eq!(
         definition["spec"]["names"]["shortNames"],
