@@ -1368,7 +1368,7 @@ spec:
                 items:
                   properties:
                     lastTransitionTime:
-                      description: When the condition last changed its status.
+                      description: When the condition last changed its status, or a move started or stopped waiting for pods.
                       format: date-time
                       type: string
                     message:

@@ -60,7 +60,7 @@ fn conditions_schema(_: &mut SchemaGenerator) -> Schema {
             "properties": {
                 "lastTransitionTime": {
                     "type": "string", "format": "date-time",
-                    "description": "When the condition last changed its status."
+                    "description": "When the condition last changed its status, or a move started or stopped waiting for pods."
                 },
                 "message": {
                     "type": "string", "maxLength": 32768,

@@ -4,6 +4,7 @@
 //! `values.yaml` is the single description of a chart's values. [`readme`] and [`schema`] generate
 //! the README's list and the JSON schema from its comments.
 
+pub mod alerts;
 pub mod helm;
 pub mod readme;
 pub mod schema;

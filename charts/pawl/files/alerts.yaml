@@ -186,6 +186,21 @@ groups:
             Generation {{ $value | printf "%.0f" }} of the policy has not reached all pods after
             five minutes. The policy's Propagated condition lists them.
           runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlpolicynotpropagated
+      - alert: PawlMoveStuck
+        # The alert gets the namespace of the policy, not that of the operator. The range keeps it
+        # firing while the only operator restarts.
+        expr: |
+          max by (namespace, policy) (
+            label_replace(max_over_time(pawl_operator_move_wait_seconds[2m]), "namespace", "$1", "policy_namespace", "(.+)")
+          ) > 15 * 60
+        labels:
+          severity: critical
+        annotations:
+          summary: The move of {{ $labels.namespace }}/{{ $labels.policy }} is stuck
+          description: >-
+            The move has waited for a pod for {{ $value | humanizeDuration }}, and no lock is
+            granted until it is over. The policy's Propagated condition names the pod.
+          runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlmovestuck
 
   - name: pawl.operator
     rules:

@@ -20,6 +20,24 @@ tests:
         eval_time: 30m
         exp_samples: []
     alert_rule_test: []
+  - name: an ordinary move takes 20 minutes, and then the pods are restarted one by one
+    interval: 30s
+    input_series:
+      - series: pawl_operator_move_wait_seconds{namespace="pawl-system",pod="o",policy_namespace="shop",policy="jobs"}
+        values: _x4 0 30 60 0x36 stale
+      - series: pawl_policy_generation{namespace="shop",pod="a",policy="jobs"}
+        values: 1x3 stale _x39 2x5 stale
+      - series: pawl_policy_generation{namespace="shop",pod="b",policy="jobs"}
+        values: 1x5 stale _x38 2x8 stale
+      - series: pawl_policy_generation{namespace="shop",pod="c",policy="jobs"}
+        values: _x48 2x32
+      - series: pawl_policy_generation{namespace="shop",pod="d",policy="jobs"}
+        values: _x52 2x28
+    promql_expr_test:
+      - expr: count by (alertname) (count_over_time(ALERTS{alertstate="firing",namespace="shop"}[40m]))
+        eval_time: 40m
+        exp_samples: []
+    alert_rule_test: []
   - name: a leader's Deployment gains a pod every minute
     interval: 30s
     input_series:
@@ -584,6 +602,39 @@ tests:
         exp_alerts: *PawlPolicyNotPropagated
       - alertname: PawlPolicyNotPropagated
         eval_time: 30m30s
+        exp_alerts: []
+  - name: a move waits for a pod for 25 minutes, while the only operator is replaced
+    interval: 30s
+    input_series:
+      - series: pawl_operator_move_wait_seconds{namespace="pawl-system",pod="a",policy_namespace="shop",policy="payments"}
+        values: 0+30x36 stale
+      - series: pawl_operator_move_wait_seconds{namespace="pawl-system",pod="b",policy_namespace="shop",policy="payments"}
+        values: _x39 1170+30x11 0x2 stale
+      # A policy of the same name has a ttl of an hour, and its move only waits for that.
+      - series: pawl_operator_move_wait_seconds{namespace="pawl-system",pod="a",policy_namespace="other",policy="payments"}
+        values: 0 30 60 0x57
+    promql_expr_test:
+      - expr: count_over_time(ALERTS{alertname="PawlMoveStuck"}[30m])
+        eval_time: 30m
+        exp_samples:
+          - labels: '{alertname="PawlMoveStuck",alertstate="firing",namespace="shop",policy="payments",severity="critical"}'
+            value: 24
+    alert_rule_test:
+      - alertname: PawlMoveStuck
+        eval_time: 15m
+        exp_alerts: []
+      - alertname: PawlMoveStuck
+        eval_time: 19m
+        exp_alerts:
+          - exp_labels: { severity: critical, namespace: shop, policy: payments }
+            exp_annotations:
+              summary: The move of shop/payments is stuck
+              description: >-
+                The move has waited for a pod for 18m 0s, and no lock is granted until it is over.
+                The policy's Propagated condition names the pod.
+              runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlmovestuck
+      - alertname: PawlMoveStuck
+        eval_time: 27m30s
         exp_alerts: []
   # ---- operator
   - name: the operator is gone; sidecars alone do not count

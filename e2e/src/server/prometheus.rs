@@ -1,6 +1,6 @@
 //! A Prometheus server.
 
-use std::{net::SocketAddr, time::Duration};
+use std::{collections::BTreeSet, net::SocketAddr, time::Duration};
 
 use hyper::{Method, StatusCode, body::Bytes};
 use pawl_fixtures::wait::wait_for;
@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{ChildProcess, ProgramSpec, free_port};
-use crate::http::HttpConnection;
+use crate::{chart::alerts::shortened_rules, http::HttpConnection};
 
 const PROGRAM: ProgramSpec = ProgramSpec {
     name: "prometheus",
@@ -28,7 +28,8 @@ pub struct ScrapeTarget {
     pub labels: Vec<(&'static str, &'static str)>,
 }
 
-/// A Prometheus server that scrapes its targets every 500 ms. It is killed on drop.
+/// A Prometheus server that scrapes its targets every 500 ms, and evaluates the chart's alerts with
+/// [shortened durations](shortened_rules). It is killed on drop.
 #[derive(Debug)]
 pub struct PrometheusServer {
     address: SocketAddr,
@@ -57,11 +58,14 @@ impl PrometheusServer {
             })
             .collect();
         let config = json!({
-            "global": {"scrape_interval": "500ms", "scrape_timeout": "500ms"},
+            "global": {"scrape_interval": "500ms", "scrape_timeout": "500ms", "evaluation_interval": "1s"},
+            "rule_files": ["alerts.yml"],
             "scrape_configs": [{"job_name": "pawl", "static_configs": groups}],
         });
         let file = dir.path().join("prometheus.yml");
         std::fs::write(&file, config.to_string()).expect("the directory is writable");
+        std::fs::write(dir.path().join("alerts.yml"), shortened_rules().to_string())
+            .expect("the directory is writable");
 
         let process = ChildProcess::start(
             PROGRAM,
@@ -101,6 +105,20 @@ impl PrometheusServer {
     async fn get(&self, path: &str) -> Result<(StatusCode, Bytes), crate::http::HttpError> {
         let mut connection = HttpConnection::open(self.address).await?;
         connection.send(Method::GET, path, Bytes::new()).await
+    }
+
+    /// Returns the names of the alerts that match a label selector, and have fired at any time.
+    ///
+    /// # Panics
+    /// If the selector is invalid, or the server does not respond.
+    pub async fn fired_alerts(&self, selector: &str) -> BTreeSet<String> {
+        let query = format!(r#"count_over_time(ALERTS{{alertstate="firing",{selector}}}[1h])"#);
+        let alerts = self.query(&query).await.expect("the selector is valid");
+        alerts
+            .iter()
+            .filter_map(|alert| alert["metric"]["alertname"].as_str())
+            .map(str::to_owned)
+            .collect()
     }
 
     /// Evaluates a PromQL expression as an instant query, and returns the resulting series.

@@ -1,15 +1,15 @@
 //! Tests with Debian's Prometheus running in the cluster. It discovers operators, sidecars and
 //! banks, and evaluates the chart's alert rules.
 //!
-//! All durations in the rules are divided by [`SPEEDUP`], and nothing else is changed. One rule
-//! also runs with its original durations, against a fault that lasts from the first of these tests
+//! All durations in the rules are divided by 20, and nothing else is changed. One rule also
+//! runs with its original durations, against a fault that lasts from the first of these tests
 //! to the last. `e2e/tests/kubernetes/charts/alerts.rs` tests the original durations of all rules
 //! with promtool.
 
 use std::{thread, time::Duration};
 
 use pawl_e2e::{
-    chart::{chart_dir, helm::Helm, read_file},
+    chart::{alerts::shortened_rules, chart_dir, helm::Helm, read_file},
     cluster::images::{PROMETHEUS, REDIS},
     server::certs::CertificateAuthority,
 };
@@ -42,9 +42,6 @@ const WATCHED_NAMESPACES: [&str; 7] = [
 /// The namespace in which faults are injected.
 const FAULTS_NAMESPACE: &str = "alerts";
 
-/// The factor by which the durations in the alert rules are shortened.
-const SPEEDUP: u32 = 20;
-
 /// The namespace with an unreachable backend, for the one alert rule that is tested with its
 /// original durations.
 const REAL_TIME_NAMESPACE: &str = "uncut";
@@ -75,24 +72,6 @@ fn scrape_job(name: &str, service: &str, namespace: &str, port: u16) -> Value {
             {"source_labels": ["__address__"], "target_label": "pod"},
         ],
     })
-}
-
-/// Returns the chart's alert rules, with each range, offset, age and `for` divided by [`SPEEDUP`].
-fn shortened_rules() -> Value {
-    let mut text = read_file(&chart_dir("pawl").join("files/alerts.yaml"));
-    for minutes in 1..=60 {
-        let seconds = minutes * 60 / SPEEDUP;
-        text = text
-            .replace(&format!("[{minutes}m]"), &format!("[{seconds}s]"))
-            .replace(&format!("[{minutes}m:]"), &format!("[{seconds}s:]"))
-            .replace(&format!("offset {minutes}m"), &format!("offset {seconds}s"))
-            .replace(
-                &format!("process_start_time_seconds < {}\n", minutes * 60),
-                &format!("process_start_time_seconds < {seconds}\n"),
-            )
-            .replace(&format!("for: {minutes}m\n"), &format!("for: {seconds}s\n"));
-    }
-    serde_saphyr::from_str(&text).unwrap()
 }
 
 /// Returns the chart's rule `PawlBackendDown` with its original durations. An additional label

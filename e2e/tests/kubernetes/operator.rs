@@ -5,6 +5,7 @@
 //! tests update its mounted policies whenever the pod changes. The tests in `tests/cluster` use
 //! real pods.
 
+mod alerts;
 mod attacks;
 mod backend_moves;
 mod certificates;

@@ -274,7 +274,7 @@ pub(super) fn condition(status: &Value, r#type: &str) -> String {
 /// A running operator process, which is killed on drop.
 pub(super) struct OperatorProcess {
     pub(super) process: ChildProcess,
-    admin_port: u16,
+    pub(super) admin_port: u16,
     pub(super) webhook_port: u16,
     _directory: TempDir,
 }
