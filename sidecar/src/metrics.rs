@@ -148,7 +148,7 @@ impl Metrics {
                 registry,
                 "pawl_backend_finding",
                 "1 for each reason that the last health check of the backend has found",
-                &["policy", "backend", "reason"],
+                &["policy", "backend", "reason", "fatal"],
             )?,
             generation: gauge_vec(
                 registry,

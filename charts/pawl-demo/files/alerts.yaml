@@ -146,6 +146,30 @@ groups:
             help. The policy's BackendReady condition names the password, certificate, permission or
             setting to fix.
           runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlbackendmisconfigured
+      - alert: PawlBackendNeedsAction
+        # Whatever stops locks and does not end by itself, and the warnings about something that has
+        # broken. Other warnings describe a setup that may be intended. An idle sidecar keeps a
+        # finding for up to 11 minutes, so the offset requires that it has found it twice.
+        expr: |
+          max by (namespace, policy, backend, reason) (
+            (
+              pawl_backend_finding{fatal="true",reason!="Recovering"}
+              or
+              pawl_backend_finding{reason=~"BackendFull|ClockImplausible|ClusterSplit|LosslessUnsafe|NodesDown|ReconnectFails|SentinelDisagrees|SweepFails"}
+              or
+              pawl_backend_finding{backend="postgres",reason="ReplicasUnconfirmed"}
+            )
+            and pawl_backend_finding offset 12m
+          )
+        for: 3m
+        labels:
+          severity: warning
+        annotations:
+          summary: The backend of {{ $labels.namespace }}/{{ $labels.policy }} needs action ({{ $labels.reason }})
+          description: >-
+            A sidecar has reported {{ $labels.reason }} about {{ $labels.backend }} for 15 minutes.
+            The policy's BackendReady condition and `pawl status` say what to fix.
+          runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlbackendneedsaction
       - alert: PawlBackendSlow
         expr: |
           histogram_quantile(0.99,
@@ -165,8 +189,12 @@ groups:
   - name: pawl.policies
     rules:
       - alert: PawlPolicyRefused
+        # The counter reports a new refusal at once. The gauge keeps the alert firing, and also has
+        # the refusals from before a pod's first scrape.
         expr: |
           sum by (namespace, pod) (increase(pawl_policy_reloads_total{result="error"}[10m])) > 0
+          or
+          sum by (namespace, pod) (pawl_policy_files_refused > 0 and pawl_policy_files_refused offset 5m > 0)
         labels:
           severity: warning
         annotations:

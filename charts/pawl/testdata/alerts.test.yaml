@@ -38,6 +38,32 @@ tests:
         eval_time: 40m
         exp_samples: []
     alert_rule_test: []
+  - name: findings are permanent, or end by themselves, or idle pods remember a rolling restart
+    interval: 30s
+    input_series:
+      - series: pawl_backend_finding{namespace="shop",pod="a",policy="one",backend="redis",reason="ReplicasUnconfirmed",fatal="false"}
+        values: 1x80
+      - series: pawl_backend_finding{namespace="shop",pod="a",policy="one",backend="redis",reason="EvictionUnsafe",fatal="false"}
+        values: 1x80
+      - series: pawl_backend_finding{namespace="shop",pod="a",policy="two",backend="postgres",reason="PoolerDetected",fatal="false"}
+        values: 1x80
+      - series: pawl_backend_finding{namespace="shop",pod="a",policy="two",backend="postgres",reason="Lossless",fatal="false"}
+        values: 1x80
+      - series: pawl_backend_finding{namespace="shop",pod="a",policy="two",backend="postgres",reason="Recovering",fatal="true"}
+        values: 1x80
+      - series: pawl_backend_finding{namespace="shop",pod="a",policy="three",backend="redlock",reason="NodeRestarted",fatal="false"}
+        values: 1x80
+      - series: pawl_backend_finding{namespace="shop",pod="a",policy="three",backend="redlock",reason="NodesDown",fatal="false"}
+        values: 1x22 stale
+      - series: pawl_backend_finding{namespace="shop",pod="b",policy="three",backend="redlock",reason="NodesDown",fatal="false"}
+        values: _x8 1x22 stale
+      - series: pawl_backend_finding{namespace="shop",pod="c",policy="three",backend="redlock",reason="NodesDown",fatal="false"}
+        values: _x16 1x22 stale
+    promql_expr_test:
+      - expr: count by (alertname) (count_over_time(ALERTS{alertstate="firing",namespace="shop"}[40m]))
+        eval_time: 40m
+        exp_samples: []
+    alert_rule_test: []
   - name: a leader's Deployment gains a pod every minute
     interval: 30s
     input_series:
@@ -535,7 +561,51 @@ tests:
       - alertname: PawlBackendSlow
         eval_time: 35m
         exp_alerts: []
+  - name: a password was changed, a standby is away, and a Redis has lost its only replica
+    interval: 30s
+    input_series:
+      - series: pawl_backend_finding{namespace="shop",pod="a",policy="payments",backend="postgres",reason="ReconnectFails",fatal="false"}
+        values: 1x50 stale
+      - series: pawl_backend_finding{namespace="shop",pod="b",policy="payments",backend="postgres",reason="ReconnectFails",fatal="false"}
+        values: _x10 1x40 stale
+      - series: pawl_backend_finding{namespace="shop",pod="a",policy="orders",backend="postgres",reason="ReplicasUnconfirmed",fatal="false"}
+        values: _x20 1x60
+      - series: pawl_backend_finding{namespace="shop",pod="a",policy="jobs",backend="redis",reason="ReplicasUnconfirmed",fatal="true"}
+        values: _x20 1x60
+    promql_expr_test:
+      - expr: count by (policy, reason) (ALERTS{alertname="PawlBackendNeedsAction",alertstate="firing"})
+        eval_time: 26m
+        exp_samples:
+          - { labels: '{policy="orders",reason="ReplicasUnconfirmed"}', value: 1 }
+          - { labels: '{policy="jobs",reason="ReplicasUnconfirmed"}', value: 1 }
+    alert_rule_test:
+      - alertname: PawlBackendNeedsAction
+        eval_time: 14m30s
+        exp_alerts: []
+      - alertname: PawlBackendNeedsAction
+        eval_time: 15m
+        exp_alerts:
+          - exp_labels: { severity: warning, namespace: shop, policy: payments, backend: postgres, reason: ReconnectFails }
+            exp_annotations:
+              summary: The backend of shop/payments needs action (ReconnectFails)
+              description: >-
+                A sidecar has reported ReconnectFails about postgres for 15 minutes. The policy's
+                BackendReady condition and `pawl status` say what to fix.
+              runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlbackendneedsaction
   # ---- policies
+  - name: a file is refused from a pod's start, and another only until its Secret is mounted
+    interval: 30s
+    input_series:
+      - series: pawl_policy_files_refused{namespace="shop",pod="a"}
+        values: 1x60 0x10
+      - series: pawl_policy_files_refused{namespace="shop",pod="b"}
+        values: 1x4 0x66
+    promql_expr_test:
+      - expr: sum by (pod) (count_over_time(ALERTS{alertname="PawlPolicyRefused"}[35m]))
+        eval_time: 35m
+        exp_samples:
+          - { labels: '{pod="a"}', value: 51 }
+    alert_rule_test: []
   - name: a sidecar read a policy that it cannot use
     interval: 30s
     input_series:

@@ -107,6 +107,24 @@ impl PrometheusServer {
         connection.send(Method::GET, path, Bytes::new()).await
     }
 
+    /// Waits until a query has a result.
+    ///
+    /// # Panics
+    /// If the query is invalid, or has no result within three minutes.
+    pub async fn wait_for_series(&self, query: &str) {
+        wait_for(query)
+            .within(Duration::from_mins(3))
+            .every(Duration::from_millis(500))
+            .until(async || {
+                !self
+                    .query(query)
+                    .await
+                    .expect("the query is valid")
+                    .is_empty()
+            })
+            .await;
+    }
+
     /// Returns the names of the alerts that match a label selector, and have fired at any time.
     ///
     /// # Panics

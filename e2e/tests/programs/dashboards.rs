@@ -7,9 +7,9 @@ use pawl_e2e::{
     chart::{chart_dir, read_file, repo_root},
     server::{
         prometheus::{PrometheusServer, ScrapeTarget},
-        redis::{RedisOptions, RedisServer},
+        redis::RedisServer,
     },
-    sidecar::SidecarProcess,
+    sidecar::{SidecarProcess, requests::start_redis},
 };
 use serde_json::{Value, json};
 use tokio::time::{Instant, sleep};
@@ -66,10 +66,11 @@ fn dashboard_queries() -> Vec<(String, String, String)> {
 #[tokio::test]
 #[ignore = "waits for many scrapes of Prometheus"]
 async fn each_query_of_the_dashboard_returns_data_after_some_locks() {
-    let redis = RedisServer::start(RedisOptions::default());
+    // This server causes a finding.
+    let redis = start_redis(&["maxmemory 1gb", "maxmemory-policy allkeys-lru"]);
     let spec = json!({
         "purpose": "Efficiency",
-        "backend": {"redis": {"url": redis.url()}},
+        "backend": {"redis": {"url": redis.url(), "eviction": "Allow"}},
         "lease": {"ttl": "1s", "retain": "0s"},
         "acquire": {"wait": "5s"},
     });

@@ -10,6 +10,7 @@
     reason = "a test program"
 )]
 
+mod alerts;
 mod dashboards;
 mod demo;
 mod flags;

@@ -82,8 +82,12 @@ async fn run_check(engine: &Engine, backend: &Rc<PolicyBackend>) -> bool {
     // A replaced backend may have a login that has been revoked on purpose.
     if !backend.is_replaced() {
         metrics.set_findings(match &health {
-            BackendHealth::Down { reason, .. } => [*reason].into(),
-            health => finding_reasons(health).collect(),
+            BackendHealth::Down { reason, .. } => [(*reason, true)].into(),
+            health => health
+                .findings()
+                .iter()
+                .map(|finding| (finding.reason, finding.is_fatal || finding.fails_acquires))
+                .collect(),
         });
     }
 

@@ -90,8 +90,8 @@ pub struct PolicyMetrics {
     oldest_waiter_seconds: Gauge,
     renewals_extended: IntCounter,
     recovering: IntGauge,
-    /// The reasons that have a series in `pawl_backend_finding`.
-    findings: RefCell<BTreeSet<&'static str>>,
+    /// The findings that have a series in `pawl_backend_finding`.
+    findings: RefCell<BTreeSet<(&'static str, bool)>>,
     /// Once set, no series is looked up by its labels, because that would create it again.
     is_closed: Cell<bool>,
     /// The number of active leases. A multi-key lease counts once for each key.
@@ -206,22 +206,26 @@ impl PolicyMetrics {
         self.recovering.set(i64::from(is_recovering));
     }
 
-    /// Exports these reasons of findings, and removes the series of all others.
-    pub fn set_findings(&self, reasons: BTreeSet<&'static str>) {
+    /// Exports these findings, and removes the series of all others. Each is a reason, and whether
+    /// it stops locks.
+    pub fn set_findings(&self, findings: BTreeSet<(&'static str, bool)>) {
         if self.is_closed.get() {
             return;
         }
 
         let family = &self.metrics.findings;
-        let labels = |reason: &'static str| [self.policy.as_str(), self.backend, reason];
-        for reason in self.findings.take().difference(&reasons) {
+        let labels = |(reason, is_fatal): (&'static str, bool)| {
+            let fatal = if is_fatal { "true" } else { "false" };
+            [self.policy.as_str(), self.backend, reason, fatal]
+        };
+        for finding in self.findings.take().difference(&findings) {
             // This fails only if the series does not exist.
-            let _ = family.remove_label_values(&labels(reason));
+            let _ = family.remove_label_values(&labels(*finding));
         }
-        for reason in &reasons {
-            family.with_label_values(&labels(reason)).set(1);
+        for finding in &findings {
+            family.with_label_values(&labels(*finding)).set(1);
         }
-        self.findings.replace(reasons);
+        self.findings.replace(findings);
     }
 
     /// Records the duration of a backend call and, if it failed, counts the error.

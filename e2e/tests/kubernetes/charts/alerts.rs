@@ -93,6 +93,42 @@ fn the_dashboard_counts_the_same_losses_as_the_alert() {
     );
 }
 
+/// A new reason must be added either to the warnings in the alert, or to one of these lists.
+#[test]
+fn each_reason_of_a_backend_is_classified() {
+    // These always stop locks, so the label `fatal` selects them.
+    let always_fatal = "AuthFailed IndependentServers IsolationUnsafe QuorumLost SchemaMissing \
+        SchemaUntrusted SecretMissing TlsFailed UnexpectedResponse Unreachable VersionUnsupported \
+        WriteRejected";
+    // Where these do not stop locks, the policy or the server was set up to allow them.
+    let permanent_unless_fatal = "EvictionUnsafe PoolerDetected PreconditionsUnsafe";
+    let permanent = "DurabilityOff HintsForbidden Lossless NodeReplicated ReplicationAsynchronous \
+        SentinelsUnlisted ServerAlone SweepForbidden TimelineUnknown";
+    let temporary = "NodeRestarted Recovering";
+
+    let mut rules = rules().into_iter();
+    let rule = rules.find(|it| it["alert"] == "PawlBackendNeedsAction");
+    let expression = rule.unwrap()["expr"].as_str().unwrap().to_owned();
+    let matchers = expression.split("reason=").skip(1);
+    let warnings = matchers.flat_map(|rest| rest.split('"').nth(1).unwrap().split('|'));
+
+    let mut classified: Vec<_> = [always_fatal, permanent_unless_fatal, permanent, temporary]
+        .into_iter()
+        .flat_map(str::split_whitespace)
+        .chain(warnings)
+        .collect();
+    classified.sort_unstable();
+
+    let source = read_file(&repo_root().join("core/lock/src/backend/status_reasons.rs"));
+    let constants = source.split("&str = \"").skip(1);
+    let mut declared: Vec<_> = constants
+        .map(|rest| rest.split('"').next().unwrap())
+        .collect();
+    declared.sort_unstable();
+
+    assert_eq!(classified, declared);
+}
+
 /// Every rule has a test in which it fires and one in which it does not.
 #[test]
 fn each_rule_is_tested_both_firing_and_silent() {

@@ -108,17 +108,11 @@ impl Shop {
         ])
         .await;
 
-        wait_for_series(&prometheus, "count(pawl_build_info) == 3").await;
+        prometheus
+            .wait_for_series("count(pawl_build_info) == 3")
+            .await;
         prometheus
     }
-}
-
-async fn wait_for_series(prometheus: &PrometheusServer, query: &str) {
-    wait_for_operator(query)
-        .within(2 * TIMEOUT)
-        .every(Duration::from_millis(500))
-        .until(async || !prometheus.query(query).await.unwrap().is_empty())
-        .await;
 }
 
 #[tokio::test]
@@ -178,10 +172,12 @@ async fn a_move_that_a_dead_pod_holds_back_fires_its_alert() {
 
     shop.node.pods[0].sidecar.signal(Signal::STOP);
     shop.use_prefix("new").await;
-    wait_for_series(&prometheus, &firing).await;
+    prometheus.wait_for_series(&firing).await;
 
     shop.node.pods[0].sidecar.signal(Signal::CONT);
-    wait_for_series(&prometheus, &format!("absent({firing})")).await;
+    prometheus
+        .wait_for_series(&format!("absent({firing})"))
+        .await;
     let expected = BTreeSet::from(["PawlMoveStuck".to_owned()]);
     assert_eq!(prometheus.fired_alerts(IN_SHOP).await, expected);
 }
@@ -194,7 +190,9 @@ async fn an_ordinary_move_fires_no_alert() {
     let prometheus = shop.start_prometheus().await;
 
     shop.use_prefix("new").await;
-    wait_for_series(&prometheus, "pawl_operator_move_wait_seconds == 0").await;
+    prometheus
+        .wait_for_series("pawl_operator_move_wait_seconds == 0")
+        .await;
 
     // One pod keeps trying to lock, and the other is idle.
     let path = format!("/v1/locks/{POLICY_NAME}/key");
@@ -209,7 +207,9 @@ async fn an_ordinary_move_fires_no_alert() {
         .await;
     call(sidecar, "DELETE", &format!("/v1/leases/{lease}"), "").await;
 
-    wait_for_series(&prometheus, "count(pawl_policy_generation == 2) == 2").await;
+    prometheus
+        .wait_for_series("count(pawl_policy_generation == 2) == 2")
+        .await;
     // An alert that the end of the move causes needs up to 15 s to fire.
     sleep(Duration::from_secs(20)).await;
     assert_eq!(prometheus.fired_alerts(IN_SHOP).await, BTreeSet::new());

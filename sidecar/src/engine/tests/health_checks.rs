@@ -276,9 +276,9 @@ fn the_status_reports_a_refused_acquire_that_the_check_does_not_find() {
 fn exported_findings(harness: &Harness) -> Vec<String> {
     let lines = harness.metric_lines("pawl_backend_finding");
     let reason = |line: &String| {
-        let prefix = r#"pawl_backend_finding{backend="memory",policy="p",reason=""#;
-        let reason = line.strip_prefix(prefix)?.strip_suffix(r#""} 1"#)?;
-        Some(reason.to_owned())
+        let labels = line.strip_prefix(r#"pawl_backend_finding{backend="memory",fatal="#)?;
+        let (_, reason) = labels.split_once(r#",policy="p",reason=""#)?;
+        Some(reason.strip_suffix(r#""} 1"#)?.to_owned())
     };
     lines.iter().map(|line| reason(line).expect(line)).collect()
 }
