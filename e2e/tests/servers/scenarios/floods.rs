@@ -148,38 +148,45 @@ impl Holder {
     }
 
     pub(super) async fn send(&self, request: Request) -> Result<StatusCode, HttpError> {
-        let key = fresh_key();
-        let lock_path = SidecarProcess::lock_path(&key);
-        let mut connection = self.sidecar.connect().await?;
+        let path = SidecarProcess::lock_path(&fresh_key());
+        let connect = || self.sidecar.connect();
 
         match request {
-            Request::Inspect => Ok(connection.send(Method::GET, &lock_path, "").await?.0),
+            Request::Inspect => Ok(connect().await?.send(Method::GET, &path, "").await?.0),
             Request::Cycle => {
-                let (status, body) = connection.send(Method::POST, &lock_path, "").await?;
+                let mut connection = connect().await?;
+                let (status, body) = connection.send(Method::POST, &path, "").await?;
                 let lease = GrantedLease::parse(&body).filter(|_| status == StatusCode::OK);
                 if let Some(lease) = lease {
                     connection.release(&lease.id).await?;
                 }
                 Ok(status)
             }
-            Request::Impatient((method, path, body)) => {
-                let path = if path == "NEW" {
-                    let (status, body) = connection.send(Method::POST, &lock_path, "").await?;
-                    match GrantedLease::parse(&body) {
-                        Some(lease) => format!("/v1/leases/{}", lease.id),
-                        None => return Ok(status),
-                    }
-                } else {
-                    let held = &self.leases[rand::random_range(..LEASES)];
-                    path.replace("KEY", &key).replace("HELD", held)
-                };
-
-                let body = body.replace("KEY", &key);
-                let response = connection.send(method.parse()?, &path, body);
-                let response = timeout(CALLER_TIMEOUT, response).await;
-                response.map_or(Ok(StatusCode::REQUEST_TIMEOUT), |response| Ok(response?.0))
-            }
+            Request::Impatient(endpoint) => self.call(endpoint, CALLER_TIMEOUT).await,
         }
+    }
+
+    /// Sends a request, and disconnects after `wait`.
+    async fn call(&self, endpoint: Endpoint, wait: Duration) -> Result<StatusCode, HttpError> {
+        let (method, path, body) = endpoint;
+        let key = fresh_key();
+        let mut connection = self.sidecar.connect().await?;
+
+        let path = if path == "NEW" {
+            let lock_path = SidecarProcess::lock_path(&key);
+            let (status, body) = connection.send(Method::POST, &lock_path, "").await?;
+            match GrantedLease::parse(&body) {
+                Some(lease) => format!("/v1/leases/{}", lease.id),
+                None => return Ok(status),
+            }
+        } else {
+            let held = &self.leases[rand::random_range(..LEASES)];
+            path.replace("KEY", &key).replace("HELD", held)
+        };
+
+        let response = connection.send(method.parse()?, &path, body.replace("KEY", &key));
+        let response = timeout(wait, response).await;
+        response.map_or(Ok(StatusCode::REQUEST_TIMEOUT), |response| Ok(response?.0))
     }
 
     pub(super) async fn count_lost_leases(&self) -> usize {
@@ -202,10 +209,11 @@ async fn upload_background_scripts(port: u16) {
 
 async fn flood_sidecar(backend: &str, slow_down: fn(&TcpProxy), request: Request) {
     let holder = Holder::start(backend, TcpProxy::start).await;
-    if let Request::Impatient(_) = request {
+    if let Request::Impatient(endpoint) = request {
         // This uploads the endpoint's scripts, and shows that the flood is not refused as invalid.
-        let status = holder.send(request).await.unwrap();
-        assert!(!matches!(status.as_u16(), 400 | 405 | 422), "{request:?}");
+        let status = holder.call(endpoint, FLOOD_TIME).await.unwrap();
+        let is_valid = status.is_success() || status == StatusCode::NOT_FOUND;
+        assert!(is_valid, "{request:?}: {status}");
     }
 
     holder.proxies.iter().for_each(slow_down);
