@@ -127,7 +127,6 @@ pub struct WebhookServer {
     large_reviews: Arc<Semaphore>,
 }
 
-#[expect(clippy::result_large_err, reason = "a request has at most one problem")]
 impl WebhookServer {
     /// Creates the server and registers its metrics.
     ///
