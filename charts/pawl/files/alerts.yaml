@@ -148,7 +148,7 @@ groups:
       - alert: PawlBackendNeedsAction
         # Whatever stops locks and does not end by itself, and the warnings about something that has
         # broken. Other warnings describe a setup that may be intended. An idle sidecar keeps a
-        # finding for up to 11 minutes, so the offset requires that it has found it twice.
+        # finding for up to 11 minutes, so one pod must have reported it in more minutes than that.
         expr: |
           max by (namespace, policy, backend, reason) (
             (
@@ -158,7 +158,7 @@ groups:
               or
               pawl_backend_finding{backend="postgres",reason="ReplicasUnconfirmed"}
             )
-            and pawl_backend_finding offset 12m
+            and count_over_time(pawl_backend_finding[14m:1m]) >= 13
           )
         for: 3m
         labels:
@@ -216,18 +216,28 @@ groups:
           runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlpolicynotpropagated
       - alert: PawlMoveStuck
         # The alert gets the namespace of the policy, not that of the operator. The range keeps it
-        # firing while the only operator restarts.
+        # firing while the only operator restarts. Sidecars show the other two cases: the operator no
+        # longer waits but cannot deliver the policy, or its wait keeps restarting. No ttl explains
+        # a move of 90 minutes.
         expr: |
           max by (namespace, policy) (
             label_replace(max_over_time(pawl_operator_move_wait_seconds[2m]), "namespace", "$1", "policy_namespace", "(.+)")
           ) > 15 * 60
+          or
+          max by (namespace, policy) (
+            pawl_lock_acquires_total{result="moving"} and pawl_lock_acquires_total{result="moving"} offset 15m
+            unless on (namespace, policy)
+            label_replace(max_over_time(pawl_operator_move_wait_seconds[2m]), "namespace", "$1", "policy_namespace", "(.+)")
+            or
+            count_over_time(pawl_lock_acquires_total{result="moving"}[90m:1m]) >= 89
+          )
         labels:
           severity: critical
         annotations:
           summary: The move of {{ $labels.namespace }}/{{ $labels.policy }} is stuck
           description: >-
-            The move has waited for a pod for {{ $value | humanizeDuration }}, and no lock is
-            granted until it is over. The policy's Propagated condition names the pod.
+            No lock is granted until the move is over. The policy's conditions name the pod or the
+            error that holds it back.
           runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlmovestuck
 
   - name: pawl.operator

@@ -59,6 +59,9 @@ tests:
         values: _x8 1x22 stale
       - series: pawl_backend_finding{namespace="shop",pod="c",policy="three",backend="redlock",reason="NodesDown",fatal="false"}
         values: _x16 1x22 stale
+      # A busy pod sees two nodes restart, 12 minutes apart.
+      - series: pawl_backend_finding{namespace="shop",pod="d",policy="four",backend="redlock",reason="NodesDown",fatal="false"}
+        values: 1x8 stale _x14 1x8 stale
     promql_expr_test:
       - expr: count by (alertname) (count_over_time(ALERTS{alertstate="firing",namespace="shop"}[40m]))
         eval_time: 40m
@@ -700,12 +703,41 @@ tests:
             exp_annotations:
               summary: The move of shop/payments is stuck
               description: >-
-                The move has waited for a pod for 18m 0s, and no lock is granted until it is over.
-                The policy's Propagated condition names the pod.
+                No lock is granted until the move is over. The policy's conditions name the pod or
+                the error that holds it back.
               runbook_url: https://github.com/pawl-dev/pawl/blob/main/docs/troubleshooting.md#pawlmovestuck
       - alertname: PawlMoveStuck
         eval_time: 27m30s
         exp_alerts: []
+  - name: sidecars still refuse locks after the operator's wait, or the wait keeps restarting
+    interval: 1m
+    input_series:
+      - series: pawl_lock_acquires_total{namespace="shop",pod="a",policy="undelivered",backend="none",result="moving"}
+        values: 0+1x100
+      - series: pawl_operator_move_wait_seconds{namespace="pawl-system",pod="a",policy_namespace="shop",policy="undelivered"}
+        values: 0 0 stale
+      - series: pawl_lock_acquires_total{namespace="shop",pod="a",policy="restarting",backend="none",result="moving"}
+        values: 0+1x100
+      - series: pawl_operator_move_wait_seconds{namespace="pawl-system",pod="a",policy_namespace="shop",policy="restarting"}
+        values: 0x100
+      # This one has the longest possible ttl, and its pod learns of the end a minute late.
+      - series: pawl_lock_acquires_total{namespace="shop",pod="a",policy="ordinary",backend="none",result="moving"}
+        values: 0+1x63 stale
+      - series: pawl_operator_move_wait_seconds{namespace="pawl-system",pod="a",policy_namespace="shop",policy="ordinary"}
+        values: 0x62 stale
+    promql_expr_test:
+      - expr: sum by (policy) (count_over_time(ALERTS{alertname="PawlMoveStuck"}[14m]))
+        eval_time: 14m
+        exp_samples: []
+      - expr: count by (policy) (ALERTS{alertname="PawlMoveStuck"})
+        eval_time: 16m
+        exp_samples:
+          - { labels: '{policy="undelivered"}', value: 1 }
+      - expr: count by (policy) (count_over_time(ALERTS{alertname="PawlMoveStuck"}[100m]))
+        eval_time: 100m
+        exp_samples:
+          - { labels: '{policy="undelivered"}', value: 1 }
+          - { labels: '{policy="restarting"}', value: 1 }
   # ---- operator
   - name: the operator is gone; sidecars alone do not count
     interval: 30s

@@ -18,6 +18,7 @@ pub fn shortened_rules() -> Value {
         text = text
             .replace(&format!("[{minutes}m]"), &format!("[{seconds}s]"))
             .replace(&format!("[{minutes}m:]"), &format!("[{seconds}s:]"))
+            .replace(&format!("[{minutes}m:1m]"), &format!("[{seconds}s:3s]"))
             .replace(&format!("offset {minutes}m"), &format!("offset {seconds}s"))
             .replace(
                 &format!("process_start_time_seconds < {}\n", minutes * 60),
