@@ -76,7 +76,7 @@ def a_recovery_pause_is_not_a_free_key(scene: Scene) -> None:
     sidecar = scene.scripted()
     probe = scene.probe(sidecar)
 
-    # The previous release of the sidecar does not say how long the pause lasts.
+    # A sidecar may not know how long the pause lasts.
     for fields in ({"retryAfterMs": 42_000}, {}):
         call = probe.start("holder", "k")
         sidecar.expect("GET").respond(200, {**FREE_KEY, "reason": "recovering", **fields})
