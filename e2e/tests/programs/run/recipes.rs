@@ -153,6 +153,27 @@ fn a_cancelled_workflow_stops_and_frees_its_key() {
     check_main_recipe(CI_PAGE, "pawl acquire");
 }
 
+/// A second TERM would interrupt the command's clean-up.
+#[test]
+fn a_workflow_that_is_stopped_signals_its_command_once() {
+    const COUNT_SIGNALS: &str = "python3 -uc 'import signal, time
+signal.signal(signal.SIGTERM, lambda *_: print(\"got TERM\"))
+print(1, file=open(\"started\", \"w\", buffering=1))
+time.sleep(3)'";
+    let mut recipe = find_recipe(CI_PAGE, "pawl acquire");
+    for step in &mut recipe.steps {
+        step.run = step.run.replace("./migrate", COUNT_SIGNALS);
+    }
+    let deployment = Deployment::start(recipe);
+    let mut job = deployment.start_holder(SHELLS[0]);
+
+    job.cancel(Cancellation::Unnoticed);
+    job.wait_for_end();
+
+    let output = job.output();
+    assert_eq!(output.matches("got TERM").count(), 1, "{output}");
+}
+
 #[test]
 fn a_workflow_ends_a_slow_command_before_its_next_step() {
     let mut recipe = find_recipe(CI_PAGE, "pawl acquire");
