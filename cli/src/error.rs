@@ -32,7 +32,7 @@ pub(crate) enum CliError {
     #[error("{0}")]
     Usage(String),
     /// The sidecar does not have the selected policy. `has_others` says whether it has any.
-    #[error("{detail}; check --policy (PAWL_POLICY)")]
+    #[error("{detail}; {}", unknown_policy_advice(*has_others))]
     UnknownPolicy { detail: String, has_others: bool },
     /// The sidecar knows the policy, but grants nothing while that moves.
     #[error("{0}")]
@@ -92,6 +92,14 @@ fn describe_program(name: &str) -> String {
     match StrayCharacter::find(name) {
         Some(stray) => format!("{}, which {stray}", invisible::trim(name)),
         None => name.to_owned(),
+    }
+}
+
+const fn unknown_policy_advice(has_others: bool) -> &'static str {
+    if has_others {
+        "check --policy (PAWL_POLICY)"
+    } else {
+        "the policy may be moving, deleted or not yet created"
     }
 }
 

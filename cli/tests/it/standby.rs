@@ -60,7 +60,9 @@ fn only_a_standby_waits_for_the_first_policy_of_its_sidecar() {
     let fixture = CliFixture::new(MEMORY_BACKEND);
     rename(&fixture, "policies/p.yaml", "deleted");
     let _sidecar = fixture.start_listening_sidecar(&[]);
-    fixture.run("-w 1h k", "true").assert_exit(EXIT_USAGE);
+    fixture
+        .run("-w 1h k", "true")
+        .assert_exit_with(EXIT_USAGE, "may be moving, deleted");
 
     let standbys = ["-", "p", "typo"].map(|policy| {
         let standby = fixture.run(&format!("--standby -q --policy={policy} k"), "true");
