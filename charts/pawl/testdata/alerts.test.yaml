@@ -725,10 +725,11 @@ tests:
         values: 0+1x63 stale
       - series: pawl_operator_move_wait_seconds{namespace="pawl-system",pod="a",policy_namespace="shop",policy="ordinary"}
         values: 0x62 stale
-    promql_expr_test:
-      - expr: sum by (policy) (count_over_time(ALERTS{alertname="PawlMoveStuck"}[14m]))
+    alert_rule_test:
+      - alertname: PawlMoveStuck
         eval_time: 14m
-        exp_samples: []
+        exp_alerts: []
+    promql_expr_test:
       - expr: count by (policy) (ALERTS{alertname="PawlMoveStuck"})
         eval_time: 16m
         exp_samples:
