@@ -115,6 +115,7 @@ pub struct OperatorConfig {
 
     /// Listen address of the webhook (HTTPS, path /inject). [::] listens on all IPv4 and IPv6
     /// addresses
+    #[allow(rustdoc::broken_intra_doc_links, reason = "this text is the help")]
     #[arg(
         long,
         env = "PAWL_WEBHOOK_LISTEN",

@@ -142,6 +142,7 @@ pub struct SidecarFlags {
 
     /// Address of the lock API, which must be a loopback address except with --dev. With 127.0.0.1
     /// it also listens on [::1] if the machine has IPv6
+    #[allow(rustdoc::broken_intra_doc_links, reason = "this text is the help")]
     #[arg(
         long,
         env = "PAWL_LISTEN",
