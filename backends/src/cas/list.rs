@@ -65,7 +65,8 @@ impl<S: Store> CasBackend<S> {
         cursor: Option<&str>,
     ) -> Result<KeyPage<ListedMark>, BackendError> {
         let page = self.list_records(prefix, cursor).await?;
-        let (wall_ms, bounds) = (self.store.wall_clock_ms(), self.wall_bounds());
+        let wall_ms = self.store.wall_clock_ms();
+        let bounds = self.wall_bounds();
         Ok(page.filter_map(|_, record| record.listed_mark(wall_ms, bounds)))
     }
 

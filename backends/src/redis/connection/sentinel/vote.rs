@@ -157,7 +157,8 @@ impl PrimaryVote {
         let best = agreeing.max_by_key(|report| {
             let name = report.address.name();
             let namesakes = newest.iter().filter(|it| it.address.name() == name);
-            let (is_remote, has_id) = (!report.is_loopback(), !report.run_id.is_empty());
+            let is_remote = !report.is_loopback();
+            let has_id = !report.run_id.is_empty();
             (
                 is_remote,
                 namesakes.count(),
