@@ -4,6 +4,10 @@
 //! arrive in the meantime form the next batch. The number of statements and commits therefore
 //! depends on the speed of the server, not on the number of callers, and no renewal or release
 //! waits behind a long line of polls.
+//!
+//! The wait for the previous batch can double a call's latency, which limits bursts to a distant
+//! server. Overlapping batches would avoid that. But the server runs them in turn, so each would
+//! add a slow commit, or a wait for a locked row, to the calls behind it.
 
 use pawl_lock::{
     BackendError, Ttl,
