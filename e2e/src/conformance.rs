@@ -89,6 +89,15 @@ pub trait TestServer: Send + Sync + 'static {
     }
 }
 
+/// Runs blocking work on another thread, so that the case's sidecars can react to it.
+pub fn run_blocking(work: impl FnOnce() + Send + 'static) -> BoxFuture<'static, ()> {
+    Box::pin(async {
+        tokio::task::spawn_blocking(work)
+            .await
+            .expect("the blocking work should not panic");
+    })
+}
+
 /// How a [`TestServer`] behaves, and which faults it supports.
 #[derive(Clone, Copy, Debug)]
 #[expect(

@@ -6,6 +6,7 @@ use std::{ffi::OsString, io};
 use tempfile::TempDir;
 
 pub mod azurite;
+pub mod background;
 pub mod bucket;
 pub mod certs;
 pub mod clock;

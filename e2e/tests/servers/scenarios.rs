@@ -19,6 +19,7 @@ pub(crate) mod nemesis;
 pub(crate) mod on_call;
 pub(crate) mod permits;
 pub(crate) mod private_sidecars;
+pub(crate) mod proxied_servers;
 pub(crate) mod race;
 pub(crate) mod recordings;
 pub(crate) mod shared_keys;

@@ -1,17 +1,14 @@
 //! An etcd cluster with several members.
 
-use std::{sync::mpsc, time::Duration};
+use std::time::Duration;
 
 use pawl_fixtures::wait::wait_for;
 use serde_json::json;
-use tokio::{
-    runtime,
-    time::{Instant, sleep, timeout},
-};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::{EtcdOptions, EtcdServer, SERVER_TIMEOUT, SERVING_MESSAGE};
 use crate::server::{
-    free_port,
+    background, free_port,
     proxy::{ProxyFault, TcpProxy},
 };
 
@@ -20,8 +17,6 @@ use crate::server::{
 pub struct EtcdCluster {
     members: Vec<EtcdServer>,
     proxy: TcpProxy,
-    /// Runs the proxy.
-    runtime: Option<runtime::Runtime>,
 }
 
 impl EtcdCluster {
@@ -30,17 +25,8 @@ impl EtcdCluster {
     /// # Panics
     /// If etcd is missing or a member fails to start.
     pub fn start(size: usize) -> Self {
-        let runtime = runtime::Builder::new_multi_thread()
-            .worker_threads(1)
-            .enable_all()
-            .build()
-            .expect("a runtime can be created");
-
         let first_peer_port = free_port();
-        let (sender, started) = mpsc::channel();
-        // The caller may be inside another runtime, where `block_on` would panic.
-        runtime.spawn(async move { sender.send(TcpProxy::start(first_peer_port).await) });
-        let proxy = started.recv().expect("the proxy starts");
+        let proxy = background::start_proxy(first_peer_port);
 
         let others = (1..size).map(|_| free_port());
         let peers: Vec<u16> = std::iter::once(proxy.port()).chain(others).collect();
@@ -59,11 +45,7 @@ impl EtcdCluster {
             .within(SERVER_TIMEOUT)
             .block_until(|| members.iter().all(is_serving));
 
-        Self {
-            members,
-            proxy,
-            runtime: Some(runtime),
-        }
+        Self { members, proxy }
     }
 
     /// All members. Only the first one can be isolated.
@@ -113,16 +95,6 @@ impl EtcdCluster {
         self.members.iter().for_each(EtcdServer::kill);
         for member in &self.members {
             assert!(member.launch(), "etcd exited: {}", member.log());
-        }
-    }
-}
-
-impl Drop for EtcdCluster {
-    fn drop(&mut self) {
-        // The cluster may be dropped inside another runtime, where blocking on the shutdown would
-        // panic.
-        if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_background();
         }
     }
 }

@@ -1,13 +1,12 @@
 //! An ensemble of three ZooKeeper servers.
 
-use std::{sync::mpsc, time::Duration};
+use std::time::Duration;
 
 use pawl_fixtures::wait::wait_for;
-use tokio::runtime;
 
 use super::{SERVER_TIMEOUT, ZookeeperServer};
 use crate::server::{
-    free_port,
+    background, free_port,
     proxy::{ProxyFault, TcpProxy},
 };
 
@@ -18,8 +17,6 @@ const MEMBER_COUNT: usize = 3;
 pub struct ZookeeperEnsemble {
     members: Vec<ZookeeperServer>,
     proxies: Vec<TcpProxy>,
-    /// Runs the proxies.
-    runtime: Option<runtime::Runtime>,
 }
 
 impl ZookeeperEnsemble {
@@ -29,24 +26,14 @@ impl ZookeeperEnsemble {
     /// # Panics
     /// If a server fails to start.
     pub fn start(tick: Duration, sync_limit: u32) -> Self {
-        let runtime = runtime::Builder::new_multi_thread()
-            .worker_threads(1)
-            .enable_all()
-            .build()
-            .expect("a runtime can be created");
-
         // Each member has a quorum port, which followers connect to, and an election port.
         let ports: Vec<_> = (0..MEMBER_COUNT)
             .map(|_| (free_port(), free_port()))
             .collect();
-        let mut proxies = Vec::new();
-        for (port, _) in &ports[1..] {
-            let (sender, started) = mpsc::channel();
-            let port = *port;
-            // The caller may be inside another runtime, where `block_on` would panic.
-            runtime.spawn(async move { sender.send(TcpProxy::start(port).await) });
-            proxies.push(started.recv().expect("the proxy starts"));
-        }
+        let proxies: Vec<_> = ports[1..]
+            .iter()
+            .map(|(port, _)| background::start_proxy(*port))
+            .collect();
 
         let mut members = Vec::new();
         for member in 0..MEMBER_COUNT {
@@ -77,11 +64,7 @@ impl ZookeeperEnsemble {
             member.launch();
         }
 
-        let ensemble = Self {
-            members,
-            proxies,
-            runtime: Some(runtime),
-        };
+        let ensemble = Self { members, proxies };
         ensemble.wait_until_serving();
         ensemble
     }
@@ -148,17 +131,6 @@ impl ZookeeperEnsemble {
                 "a member failed to start: {}",
                 member.log()
             );
-        }
-    }
-}
-
-impl Drop for ZookeeperEnsemble {
-    fn drop(&mut self) {
-        self.proxies.clear();
-        // The ensemble may be dropped inside another runtime, where blocking on the shutdown would
-        // panic.
-        if let Some(runtime) = self.runtime.take() {
-            runtime.shutdown_background();
         }
     }
 }

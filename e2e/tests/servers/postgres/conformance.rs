@@ -9,7 +9,7 @@ use pawl_backends::{
     postgres::{PostgresBackend, PostgresConfig, PostgresMode},
 };
 use pawl_e2e::{
-    conformance::{ServerCapabilities, TestServer},
+    conformance::{ServerCapabilities, TestServer, run_blocking},
     server::{
         pgbouncer::PgBouncer,
         postgres::{PostgresOptions, PostgresServer, config},
@@ -106,15 +106,6 @@ impl TestServer for PostgresFixture {
             );
         })
     }
-}
-
-/// Runs blocking work on another thread, so that the case's sidecars can react to it.
-fn run_blocking(work: impl FnOnce() + Send + 'static) -> BoxFuture<'static, ()> {
-    Box::pin(async {
-        tokio::task::spawn_blocking(work)
-            .await
-            .expect("the blocking work should not panic");
-    })
 }
 
 mod advisory {
