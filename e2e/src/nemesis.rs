@@ -13,9 +13,10 @@
 //! a pause. Two concurrent holders therefore lose an update, unless the resource checks fencing
 //! tokens.
 
-use std::{collections::BTreeMap, fmt, fs, path::Path, time::Duration};
+use std::{collections::BTreeMap, fmt, time::Duration};
 
 use hyper::{Method, StatusCode};
+use pawl_fixtures::evidence::Evidence;
 use rand::{SeedableRng as _, rngs::StdRng};
 use tokio::{
     sync::watch,
@@ -25,7 +26,7 @@ use tokio::{
 
 use crate::{
     history::{
-        self, HistoryEntry, HistoryEvent, HistoryStats, NO_LEASE,
+        self, HistoryEvent, HistoryStats, NO_LEASE,
         checker::{
             GuaranteeLevel, Violation, count_free_try_locks, count_permit_waits,
             find_unused_permits, find_violations, may_be_delayed, may_lose_marks,
@@ -88,9 +89,12 @@ const WORKER_ROLES: [[WorkerRole; 9]; SIDECAR_COUNT] = {
 };
 
 /// Runs consecutive rounds of faults against one set of servers and sidecars.
+///
+/// If a panic drops it, it keeps the [`Evidence`]: the logs, and the histories of all rounds.
 pub struct Nemesis {
     harness: NemesisHarness,
     rounds: u32,
+    _evidence: Evidence,
 }
 
 /// The results of a round.
@@ -119,9 +123,11 @@ impl Nemesis {
     /// # Panics
     /// If a process does not start.
     pub async fn start(backend: BackendSetup, packets: Option<PacketFilter>) -> Self {
+        let evidence = Evidence::collect(backend.name());
         Self {
             harness: NemesisHarness::start(backend, packets).await,
             rounds: 0,
+            _evidence: evidence,
         }
     }
 
@@ -132,20 +138,17 @@ impl Nemesis {
         }
     }
 
-    /// Runs one round on fresh keys, writes its history to a file in `dir`, and checks the history.
+    /// Runs one round on fresh keys, and checks its history.
     ///
     /// `fencing_enabled` sets whether the protected resources reject writes with stale tokens.
     ///
     /// # Panics
-    /// If a server or sidecar does not restart, or the directory is not writable.
-    pub async fn run_round(
-        &mut self,
-        plan: RoundPlan,
-        fencing_enabled: bool,
-        dir: &Path,
-    ) -> RoundReport {
+    /// If a server or sidecar does not restart.
+    pub async fn run_round(&mut self, plan: RoundPlan, fencing_enabled: bool) -> RoundReport {
         let context = RoundContext::new(fencing_enabled);
         self.rounds += 1;
+        let name = format!("round-{}-seed-{}-{:?}", self.rounds, plan.seed, plan.level);
+        let _history = context.history_writer(&name);
 
         let stop = watch::Sender::new(false);
         let mut workers = self.spawn_workers(&plan, &context, &stop);
@@ -164,11 +167,6 @@ impl Nemesis {
 
         let history = context.history();
         let backend = self.harness.backend;
-        write_history(
-            dir,
-            &format!("{backend}-{}-{:?}", plan.seed, plan.level),
-            &history,
-        );
 
         let mut violations = find_violations(&history, plan.level);
         if plan.level == GuaranteeLevel::Exclusion {
@@ -305,16 +303,6 @@ async fn acquire_with_retries(
 
     let is_acquired = timeout(max_wait, retry_loop).await.is_ok();
     if is_acquired { Ok(()) } else { Err(last_error) }
-}
-
-/// Writes a history to `name.jsonl` in `dir`.
-///
-/// # Panics
-/// If the directory is not writable.
-pub fn write_history(dir: &Path, name: &str, history: &[HistoryEntry]) {
-    fs::create_dir_all(dir).expect("the directory is writable");
-    let path = dir.join(format!("{name}.jsonl"));
-    fs::write(path, history::to_json_lines(history)).expect("the directory is writable");
 }
 
 /// Runs a round, and repeats it at most twice if it was not [meaningful], which can happen on a

@@ -3,6 +3,7 @@
 
 use std::{
     collections::{BTreeMap, BTreeSet},
+    fs,
     sync::{
         Arc,
         atomic::{AtomicBool, AtomicU32, Ordering},
@@ -11,6 +12,7 @@ use std::{
 };
 
 use parking_lot::Mutex;
+use pawl_fixtures::evidence;
 use pawl_kit::clock::Clock;
 use pawl_lock::Instant;
 use serde_json::Value;
@@ -18,6 +20,7 @@ use tokio::{sync::watch, time::timeout};
 
 use crate::history::{
     BUSY_MACHINE_FAULT, FaultCost, HistoryEntry, HistoryEvent, NO_LEASE, ReportedExpiry,
+    to_json_lines,
 };
 
 /// The resource that a key protects.
@@ -138,6 +141,14 @@ impl RoundContext {
         self.0.history.lock().clone()
     }
 
+    /// Returns a guard that writes the history to `name.jsonl`.
+    pub(super) fn history_writer(&self, name: &str) -> HistoryWriter {
+        HistoryWriter {
+            context: self.clone(),
+            name: name.to_owned(),
+        }
+    }
+
     /// Extracts the expiry from the response to a request that was sent at `sent_at`.
     pub(super) fn expiry_from_response(
         &self,
@@ -242,6 +253,26 @@ impl RoundContext {
             }
         }
         all
+    }
+}
+
+/// Writes a round's history to the thread's [`evidence`] when it is dropped, so that a panic cannot
+/// lose the history.
+pub(super) struct HistoryWriter {
+    context: RoundContext,
+    name: String,
+}
+
+impl Drop for HistoryWriter {
+    fn drop(&mut self) {
+        let Some(dir) = evidence::directory() else {
+            return;
+        };
+
+        let path = dir.join(format!("{}.jsonl", self.name));
+        if let Err(error) = fs::write(&path, to_json_lines(&self.context.history())) {
+            eprintln!("{} cannot be written: {error}", path.display());
+        }
     }
 }
 

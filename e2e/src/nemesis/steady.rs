@@ -12,7 +12,11 @@ use futures::future::join_all;
 use rand::{SeedableRng as _, rngs::StdRng};
 use tokio::{runtime, sync::watch};
 
-use super::{operation::LockOperation, round::RoundContext, worker::Worker};
+use super::{
+    operation::LockOperation,
+    round::{HistoryWriter, RoundContext},
+    worker::Worker,
+};
 use crate::{
     history::HistoryEntry,
     sidecar::{POLICY_NAME, SidecarProcess},
@@ -43,12 +47,13 @@ pub struct SteadyWorkload {
     context: RoundContext,
     stop: watch::Sender<bool>,
     thread: Option<JoinHandle<()>>,
+    _history: HistoryWriter,
 }
 
 impl SteadyWorkload {
     /// Starts the workers, which use the policy [`POLICY_NAME`].
     pub fn start(sidecars: &[SidecarProcess]) -> Self {
-        Self::launch(sidecars, || OPERATIONS.into())
+        Self::launch("steady", sidecars, || OPERATIONS.into())
     }
 
     /// Starts one worker for each key at each sidecar. They take exclusive and shared leases of
@@ -59,7 +64,7 @@ impl SteadyWorkload {
         ttl: Duration,
         rng: &mut StdRng,
     ) -> Self {
-        Self::launch(sidecars, || {
+        Self::launch("random", sidecars, || {
             let operations = keys.iter().map(|&key| {
                 let mut rng = StdRng::from_rng(rng);
                 move || LockOperation::random_turn(&mut rng, POLICY_NAME, key, ttl)
@@ -69,7 +74,12 @@ impl SteadyWorkload {
     }
 
     /// Calls `operations` for each sidecar, and starts a worker for each function that it returns.
-    fn launch<F>(sidecars: &[SidecarProcess], mut operations: impl FnMut() -> Vec<F>) -> Self
+    /// `name` is that of the history's file.
+    fn launch<F>(
+        name: &str,
+        sidecars: &[SidecarProcess],
+        mut operations: impl FnMut() -> Vec<F>,
+    ) -> Self
     where
         F: FnMut() -> LockOperation + Send + 'static,
     {
@@ -101,6 +111,7 @@ impl SteadyWorkload {
         });
 
         Self {
+            _history: context.history_writer(name),
             context,
             stop,
             thread: Some(thread),

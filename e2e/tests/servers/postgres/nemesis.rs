@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use pawl_e2e::server::postgres::{PostgresOptions, PostgresServer};
+use pawl_fixtures::evidence::Evidence;
 use serde_json::json;
 use tokio::{task::block_in_place, time::sleep};
 
@@ -37,6 +38,7 @@ async fn promotion_keeps_its_guarantees() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "runs a job for half a minute"]
 async fn a_crashing_postgres_skips_no_run() {
+    let _evidence = Evidence::collect("crashing-postgres");
     let server = PostgresServer::start(PostgresOptions::default());
     let url = server.url().replace("postgres://", "postgres://postgres@");
     let spec = json!({ "backend": { "postgres": { "url": url } } });

@@ -8,9 +8,10 @@ use pawl_e2e::{
     },
 };
 
-use crate::scenarios::nemesis::{history_directory, round_seeds};
+use crate::scenarios::nemesis::round_seeds;
 
 mod cut_off_primary;
+mod evidence;
 mod killed_connections;
 mod sentinel_rounds;
 mod stray_sentinel;
@@ -52,9 +53,7 @@ async fn the_checker_detects_lost_updates_without_fencing() {
 
     let mut nemesis = Nemesis::start(BackendSetup::Redis, None).await;
     let fencing_enabled = false;
-    let report = nemesis
-        .run_round(plan, fencing_enabled, &history_directory().join("unfenced"))
-        .await;
+    let report = nemesis.run_round(plan, fencing_enabled).await;
 
     let is_lost_update = |violation: &Violation| {
         matches!(
@@ -72,17 +71,16 @@ async fn assert_only_the_pause_prevents_an_overlap(backend: BackendSetup) {
 
     // With these seeds, a single Redis restarts without its data.
     let plan = |round: u64| RoundPlan::lossy(backend, 4 * round).unwrap();
-    let dir = history_directory().join("recovery-pause");
     let fencing_enabled = true;
     let mut nemesis = Nemesis::start(backend, None).await;
 
-    let report = nemesis.run_round(plan(0), fencing_enabled, &dir).await;
+    let report = nemesis.run_round(plan(0), fencing_enabled).await;
     eprintln!("{backend}: {report}");
     assert!(report.violations.is_empty(), "{report}");
 
     nemesis.disable_recovery_pause();
     for round in 1..=MAX_ROUNDS {
-        let report = nemesis.run_round(plan(round), fencing_enabled, &dir).await;
+        let report = nemesis.run_round(plan(round), fencing_enabled).await;
         eprintln!("{backend}, without the pause: {report}");
 
         let is_overlap = |it: &Violation| matches!(it, Violation::OverlappingLeases { .. });

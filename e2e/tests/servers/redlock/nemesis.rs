@@ -6,6 +6,7 @@ use pawl_e2e::server::{
     proxy::TcpProxy,
     redis::{RedisOptions, RedisServer},
 };
+use pawl_fixtures::evidence::Evidence;
 use serde_json::json;
 use tokio::time::sleep;
 
@@ -20,6 +21,7 @@ nemesis_test!(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "runs a job for half a minute"]
 async fn a_split_vote_on_distant_redlock_nodes_skips_no_run() {
+    let _evidence = Evidence::collect("split-vote");
     let nodes = [(); 3].map(|()| RedisServer::start(RedisOptions::default()));
     let mut distant = Vec::new();
     for node in &nodes {

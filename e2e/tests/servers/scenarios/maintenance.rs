@@ -10,18 +10,15 @@ use pawl_e2e::{
     history::{
         HistoryEntry, HistoryEvent,
         checker::{GuaranteeLevel, Violation, find_violations},
+        to_json_lines,
     },
-    nemesis::{
-        steady::{CONTENDED_KEY, FREE_KEY_PREFIX, LEADER_KEY, SteadyWorkload},
-        write_history,
-    },
+    nemesis::steady::{CONTENDED_KEY, FREE_KEY_PREFIX, LEADER_KEY, SteadyWorkload},
     sidecar::{POLICY_NAME, SidecarProcess},
     stalls::StallMeter,
 };
+use pawl_fixtures::evidence;
 use serde_json::Value;
 use tempfile::TempDir;
-
-use super::nemesis::history_directory;
 
 const SIDECAR_COUNT: usize = 4;
 /// How long grants may take to resume. Some backends pause for `lease.maxTtl`.
@@ -122,7 +119,8 @@ impl Maintenance {
         let history = self.workload.finish();
 
         let name = action.replace(|it: char| !it.is_alphanumeric(), "-");
-        write_history(&history_directory(), &name, &history);
+        let path = evidence::parent_directory().join(format!("{name}.jsonl"));
+        fs::write(path, to_json_lines(&history)).unwrap();
 
         let report = MaintenanceReport::new(&history, self.began, self.stalls.total());
         println!(

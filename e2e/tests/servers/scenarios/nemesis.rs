@@ -4,11 +4,7 @@
 //! and prints the seed of each round. Add a failing seed to `nemesis.seeds`, so that it always runs
 //! first. `PAWL_NEMESIS_FLOOD=false` leaves out the flood, which needs an idle machine.
 
-use std::{
-    collections::BTreeMap,
-    path::{Path, PathBuf},
-    time::Duration,
-};
+use std::{collections::BTreeMap, time::Duration};
 
 use pawl_e2e::{
     nemesis::{
@@ -32,11 +28,6 @@ fn parse_env<T: std::str::FromStr>(name: &str) -> Option<T> {
             .parse()
             .unwrap_or_else(|_| panic!("{name}={value} cannot be parsed")),
     )
-}
-
-/// Returns the directory to which each round writes its history.
-pub(crate) fn history_directory() -> PathBuf {
-    Path::new(env!("CARGO_TARGET_TMPDIR")).join("nemesis")
 }
 
 fn regression_seeds(backend: &str) -> impl Iterator<Item = u64> {
@@ -71,11 +62,11 @@ pub(crate) fn round_seeds(backend: &str, default_count: u64) -> impl Iterator<It
     regression_seeds(backend).chain(new_seeds)
 }
 
-/// Runs the rounds of [`round_seeds`], and returns the number of those that failed.
-async fn run_rounds(backend: BackendSetup, packets: Option<PacketFilter>) -> u32 {
+/// Runs the rounds of [`round_seeds`], and asserts that none fails.
+async fn run_rounds(backend: BackendSetup, packets: Option<PacketFilter>) {
     let seeds = round_seeds(backend.name(), 1);
     let mut nemesis = Nemesis::start(backend, packets).await;
-    let mut failed = 0;
+    let mut failed = 0_u32;
     // With a random seed, the faults of a round may leave no quiet moment for some of the checks.
     // So each level of guarantees needs only one round that has tested enough.
     let mut is_tested_by_level = BTreeMap::new();
@@ -95,9 +86,7 @@ async fn run_rounds(backend: BackendSetup, packets: Option<PacketFilter>) -> u32
 
             let fencing_enabled = true;
             let report = repeat_until_meaningful(async || {
-                let report = nemesis
-                    .run_round(plan.clone(), fencing_enabled, &history_directory())
-                    .await;
+                let report = nemesis.run_round(plan.clone(), fencing_enabled).await;
                 eprintln!("{backend}: {report}");
                 report
             })
@@ -113,7 +102,10 @@ async fn run_rounds(backend: BackendSetup, packets: Option<PacketFilter>) -> u32
             failed += 1;
         }
     }
-    failed
+    assert!(
+        failed == 0,
+        "{failed} rounds failed on {backend}; see above"
+    );
 }
 
 /// Runs the nemesis on a backend, and asserts that no round fails.
@@ -127,11 +119,6 @@ pub(crate) fn run_nemesis(test: &str, backend: BackendSetup) {
             .enable_all()
             .build();
 
-        let failed = runtime.unwrap().block_on(run_rounds(backend, packets));
-        assert!(
-            failed == 0,
-            "{failed} rounds failed on {backend}; see above, and {}",
-            history_directory().display()
-        );
+        runtime.unwrap().block_on(run_rounds(backend, packets));
     });
 }

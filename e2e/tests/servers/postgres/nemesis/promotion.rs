@@ -8,10 +8,7 @@ use pawl_backends::postgres::{SchemaName, schema_sql};
 use pawl_e2e::{
     harness::wait_for,
     history::{HistoryEvent, checker::Violation, count_events},
-    nemesis::{
-        steady::{LEADER_KEY, SteadyWorkload},
-        write_history,
-    },
+    nemesis::steady::{LEADER_KEY, SteadyWorkload},
     server::{
         clock::ShiftedClock,
         postgres::{PostgresOptions, PostgresServer, multi_host_url},
@@ -19,6 +16,7 @@ use pawl_e2e::{
     },
     sidecar::SidecarProcess,
 };
+use pawl_fixtures::evidence::Evidence;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng, seq::IndexedRandom as _};
 use rustix::process::Signal;
 use serde_json::json;
@@ -26,10 +24,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 
 use crate::{
     postgres::fixture::{MODES, declare_lossless, spec},
-    scenarios::{
-        maintenance::{grants, violations_except_losses, wait_for_grants},
-        nemesis::history_directory,
-    },
+    scenarios::maintenance::{grants, violations_except_losses, wait_for_grants},
 };
 
 /// This many consecutive seeds cover each kind of round.
@@ -216,6 +211,7 @@ pub(super) async fn run_round(seed: u64) {
     let plan = PromotionPlan::random(seed, &mut rng);
     eprintln!("promotion: seed {seed}: {plan:?}");
 
+    let _evidence = Evidence::collect(&format!("promotion-{seed}"));
     let harness = PromotionHarness::start(plan).await;
     let workload = SteadyWorkload::start_random(&harness.sidecars, &KEYS, TTL, &mut rng);
     wait_for_grants(&workload, &KEYS, 0).await;
@@ -245,7 +241,6 @@ pub(super) async fn run_round(seed: u64) {
     sleep(TTL).await;
 
     let history = workload.finish();
-    write_history(&history_directory(), &format!("promotion-{seed}"), &history);
     let later_grants = history
         .iter()
         .filter(|it| it.at > resumed_at && matches!(it.event, HistoryEvent::Granted { .. }))
@@ -258,8 +253,6 @@ pub(super) async fn run_round(seed: u64) {
 
     assert_eq!(violations_except_losses(&history), [], "seed {seed}");
     if let Some(history) = leaders.map(SteadyWorkload::finish) {
-        let name = format!("promotion-{seed}-leaders");
-        write_history(&history_directory(), &name, &history);
         assert_eq!(violations_except_losses(&history), [], "seed {seed}");
     }
 }
@@ -271,6 +264,7 @@ pub(super) async fn run_round(seed: u64) {
 async fn a_pause_that_is_ended_at_once_gives_two_holders() {
     let ttl = Duration::from_secs(10);
     for (delay, expects_overlap) in [(Duration::ZERO, true), (ttl, false)] {
+        let _evidence = Evidence::collect("ended-pause");
         let harness = PromotionHarness::start(PromotionPlan {
             ttl,
             pause: RecoveryPause::EndedAfter(delay),

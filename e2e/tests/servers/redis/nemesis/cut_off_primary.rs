@@ -10,6 +10,7 @@ use pawl_e2e::{
         sentinel::SentinelSet,
     },
 };
+use pawl_fixtures::evidence::Evidence;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use tokio::time::sleep;
 
@@ -88,6 +89,8 @@ pub(super) async fn run_round(seed: u64) {
     };
     eprintln!("cut-off primary: seed {seed}: {kind:?}, down after {down_after:?}");
 
+    let name = format!("cut-off-primary-{seed}");
+    let _evidence = Evidence::collect(&name);
     let set = SentinelSet::start_for_partition(down_after);
     let mut links = Vec::new();
     let mut sidecars = Vec::new();
@@ -124,5 +127,5 @@ pub(super) async fn run_round(seed: u64) {
     wait_for_grants(&workload, &KEYS, workload.now()).await;
     sleep(TTL).await;
 
-    assert_no_violations(&format!("cut-off-primary-{seed}"), workload, leaders);
+    assert_no_violations(&name, workload, leaders);
 }

@@ -6,6 +6,7 @@ use pawl_e2e::{
     server::redis::{RedisOptions, RedisServer},
     sidecar::SidecarProcess,
 };
+use pawl_fixtures::evidence::Evidence;
 use serde_json::json;
 use tokio::{
     task::JoinSet,
@@ -21,6 +22,7 @@ const TTL: Duration = Duration::from_secs(5);
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "kills connections for a minute"]
 async fn a_lease_survives_killed_connections() {
+    let _evidence = Evidence::collect("killed-connections");
     let server = RedisServer::start(RedisOptions::default());
     let spec = json!({
         "backend": {"redis": {"url": server.url()}},

@@ -3,14 +3,12 @@
 use std::time::Duration;
 
 use pawl_e2e::{
-    history::count_events,
-    nemesis::{steady::SteadyWorkload, write_history},
-    server::sentinel::PRIMARY_NAME,
+    history::count_events, nemesis::steady::SteadyWorkload, server::sentinel::PRIMARY_NAME,
     sidecar::SidecarProcess,
 };
 use serde_json::json;
 
-use crate::scenarios::{maintenance::violations_except_losses, nemesis::history_directory};
+use crate::scenarios::maintenance::violations_except_losses;
 
 pub(super) const SIDECAR_COUNT: usize = 3;
 pub(super) const KEYS: [&str; 4] = ["a", "b", "c", "d"];
@@ -30,12 +28,11 @@ pub(super) async fn start_sidecar(
     SidecarProcess::start_with_identity(&format!("pod-{index}"), &spec).await
 }
 
-/// Ends both workloads of a round, and writes and checks their histories. Leases may be lost.
+/// Ends both workloads of a round, and checks their histories. Leases may be lost.
 pub(super) fn assert_no_violations(round: &str, keys: SteadyWorkload, leaders: SteadyWorkload) {
     for (name, workload) in [("keys", keys), ("leaders", leaders)] {
         let history = workload.finish();
         let name = format!("{round}-{name}");
-        write_history(&history_directory(), &name, &history);
 
         let stats = count_events(&history);
         eprintln!("{name}: {} grants, {} lost", stats.granted, stats.lost);

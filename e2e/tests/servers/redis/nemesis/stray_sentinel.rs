@@ -7,6 +7,7 @@ use pawl_e2e::{
     nemesis::steady::{LEADER_KEY, SteadyWorkload},
     server::{proxy::TcpProxy, redis::RedisServer, sentinel::SentinelSet},
 };
+use pawl_fixtures::evidence::Evidence;
 use rand::{RngExt as _, SeedableRng as _, rngs::StdRng};
 use rustix::process::Signal;
 use tokio::time::sleep;
@@ -28,6 +29,9 @@ pub(super) async fn run_round(seed: u64) {
         .is_multiple_of(ROUND_COUNT)
         .then_some((stray_index + 1) % 3);
     eprintln!("stray Sentinel: seed {seed}: {stray_index} strays, {frozen_index:?} freezes");
+
+    let name = format!("stray-sentinel-{seed}");
+    let _evidence = Evidence::collect(&name);
 
     // Each sidecar hears from another Sentinel last.
     let mut set = SentinelSet::start(NO_FAILOVER, None);
@@ -59,7 +63,7 @@ pub(super) async fn run_round(seed: u64) {
     wait_for_grants(&workload, &KEYS, workload.now()).await;
     sleep(TTL).await;
 
-    assert_no_violations(&format!("stray-sentinel-{seed}"), workload, leaders);
+    assert_no_violations(&name, workload, leaders);
     let stray_keys: Vec<String> = stray.run(&["KEYS", "*"]);
     assert_eq!(stray_keys, [""; 0], "seed {seed}");
 }
