@@ -46,6 +46,12 @@ pub fn distinct_key_count() -> u32 {
     })
 }
 
+/// Returns `127.0.0.1:PORT` for each port.
+fn loopback_addresses(ports: impl IntoIterator<Item = u16>) -> Vec<String> {
+    let address = |port| format!("127.0.0.1:{port}");
+    ports.into_iter().map(address).collect()
+}
+
 /// Creates a temporary directory in `memory_dir`, or on disk if that has little room. In a
 /// container `/dev/shm` has 64 MB by default, and three etcd members need 367 MB.
 fn create_temp_dir_in_memory(prefix: &str, memory_dir: Option<OsString>) -> io::Result<TempDir> {

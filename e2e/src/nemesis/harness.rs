@@ -2,6 +2,7 @@
 
 use std::{ffi::OsString, fs, path::Path, time::Duration};
 
+use pawl_backends::postgres::PostgresMode;
 use rustix::process::Signal;
 use serde_json::{Value, json};
 use tempfile::TempDir;
@@ -22,8 +23,9 @@ use crate::{
         proxy::{ProxyFault, TcpProxy},
         redis::{RedisOptions, RedisServer},
         redis_cluster::RedisClusterSet,
-        sentinel::{PRIMARY_NAME, SentinelOptions, SentinelSet},
-        zookeeper::ensemble::ZookeeperEnsemble,
+        redlock::RedisNodes,
+        sentinel::{SentinelOptions, SentinelSet},
+        zookeeper::{ZookeeperServer, ensemble::ZookeeperEnsemble},
     },
     sidecar::SidecarProcess,
 };
@@ -295,55 +297,29 @@ impl SimulatedPod {
     }
 }
 
-fn proxy_addresses(proxies: &[TcpProxy]) -> Vec<String> {
-    let ports = proxies.iter().map(TcpProxy::port);
-    ports.map(|port| format!("127.0.0.1:{port}")).collect()
-}
-
 /// Builds a policy's `spec.backend`, which reaches the servers through `proxies`.
 fn build_backend_spec(backend: BackendSetup, proxies: &[TcpProxy]) -> Value {
-    let redis = |proxy: &TcpProxy| json!({ "url": format!("redis://127.0.0.1:{}", proxy.port()) });
-    let postgres = |mode: &str| {
-        let url = format!(
-            "postgres://postgres@127.0.0.1:{}/postgres",
-            proxies[0].port()
-        );
-        json!({ "postgres": { "url": url, "mode": mode } })
+    let ports = proxies.iter().map(TcpProxy::port);
+    let first_port = proxies[0].port();
+    // There is only one replica, so every lock that it has acknowledged survives a failover.
+    let waiting_for_replica = |mut spec: Value| {
+        spec["redis"]["waitReplicas"] = 1.into();
+        spec
     };
 
     match backend {
-        BackendSetup::Redis => json!({ "redis": redis(&proxies[0]) }),
-        // There is only one replica, so every lock that it has acknowledged survives a failover.
-        BackendSetup::Sentinel => {
-            // The first three proxies lead to the Sentinels, and the others to the servers.
-            let sentinel =
-                json!({ "masterName": PRIMARY_NAME, "nodes": proxy_addresses(&proxies[..3]) });
-            json!({ "redis": { "sentinel": sentinel, "waitReplicas": 1 } })
+        BackendSetup::Redis => RedisServer::backend_at(first_port),
+        // The first three proxies lead to the Sentinels, and the others to the servers.
+        BackendSetup::Sentinel => waiting_for_replica(SentinelSet::backend_at(ports.take(3))),
+        BackendSetup::Cluster => waiting_for_replica(RedisClusterSet::backend_at(ports)),
+        BackendSetup::Redlock => RedisNodes::backend_at(ports),
+        BackendSetup::Advisory => PostgresServer::backend_at(first_port, PostgresMode::Advisory),
+        BackendSetup::Row | BackendSetup::Pooled => {
+            PostgresServer::backend_at(first_port, PostgresMode::Row)
         }
-        BackendSetup::Cluster => {
-            let cluster = json!({ "nodes": proxy_addresses(proxies) });
-            json!({ "redis": { "cluster": cluster, "waitReplicas": 1 } })
-        }
-        BackendSetup::Redlock => {
-            let nodes: Vec<_> = proxies.iter().map(redis).collect();
-            json!({ "redlock": { "nodes": nodes } })
-        }
-        BackendSetup::Advisory => postgres("Advisory"),
-        BackendSetup::Row | BackendSetup::Pooled => postgres("Row"),
-        BackendSetup::Etcd => {
-            let url = |proxy: &TcpProxy| format!("http://127.0.0.1:{}", proxy.port());
-            let urls: Vec<_> = proxies.iter().map(url).collect();
-            json!({ "etcd": { "endpoints": urls } })
-        }
-        BackendSetup::Zookeeper => {
-            json!({ "zookeeper": { "servers": proxy_addresses(proxies) } })
-        }
-        BackendSetup::Bucket => {
-            let endpoint = format!("http://127.0.0.1:{}", proxies[0].port());
-            json!({
-                "bucket": { "url": bucket::URL, "region": bucket::REGION, "endpoint": endpoint }
-            })
-        }
+        BackendSetup::Etcd => EtcdServer::backend_at(ports),
+        BackendSetup::Zookeeper => ZookeeperServer::backend_at(ports),
+        BackendSetup::Bucket => BucketServer::backend_at(first_port),
         BackendSetup::Kubernetes => json!({ "kubernetes": {} }),
     }
 }

@@ -7,6 +7,7 @@ use pawl_backends::{Login, Participant, Scope, ValueSource, bucket::BucketConfig
 use pawl_fixtures::wait::wait_until;
 use pawl_kit::{clock::Clock, secrets::Secret};
 use rustix::process::Signal;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{
@@ -228,6 +229,17 @@ impl BucketServer {
     /// The port on 127.0.0.1 that clients connect to.
     pub const fn port(&self) -> u16 {
         self.port
+    }
+
+    /// The `spec.backend` of a policy that uses this server without TLS.
+    pub fn backend(&self) -> Value {
+        Self::backend_at(self.port)
+    }
+
+    /// The `spec.backend` of a policy that uses the server or proxy at a loopback port.
+    pub fn backend_at(port: u16) -> Value {
+        let endpoint = format!("http://127.0.0.1:{port}");
+        json!({ "bucket": { "url": URL, "region": REGION, "endpoint": endpoint } })
     }
 
     /// Sends a signal to the server's process.

@@ -147,6 +147,18 @@ impl EtcdServer {
         format!("{scheme}://127.0.0.1:{}", self.port)
     }
 
+    /// The `spec.backend` of a policy that uses this server.
+    pub fn backend(&self) -> Value {
+        json!({ "etcd": { "endpoints": [self.url()] } })
+    }
+
+    /// The `spec.backend` of a policy that uses the members or proxies at these loopback ports.
+    pub fn backend_at(ports: impl IntoIterator<Item = u16>) -> Value {
+        let url = |port| format!("http://127.0.0.1:{port}");
+        let urls: Vec<_> = ports.into_iter().map(url).collect();
+        json!({ "etcd": { "endpoints": urls } })
+    }
+
     /// The CA that issued the server's certificate, and that the server trusts for clients.
     pub fn authority(&self) -> &CertificateAuthority {
         &self.authority

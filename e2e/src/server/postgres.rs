@@ -28,6 +28,7 @@ use pawl_fixtures::wait::wait_for;
 use pawl_kit::clock::Clock;
 use pawl_lock::Ttl;
 use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::time::Instant;
 
@@ -127,6 +128,16 @@ impl PostgresServer {
     /// The connection URL for clients, without user and password.
     pub fn url(&self) -> String {
         format!("postgres://{}:{}/postgres", self.options.address, self.port)
+    }
+
+    /// The `spec.backend` of a policy that uses this server on 127.0.0.1, as the superuser.
+    pub fn backend(&self, mode: PostgresMode) -> Value {
+        Self::backend_at(self.port, mode)
+    }
+
+    /// Like [`Self::backend`], for the server, pooler or proxy at a loopback port.
+    pub fn backend_at(port: u16, mode: PostgresMode) -> Value {
+        json!({ "postgres": { "url": multi_host_url([port]), "mode": format!("{mode:?}") } })
     }
 
     /// Runs SQL as the superuser and returns the rows as text, with columns separated by `|`.
@@ -356,10 +367,7 @@ pub(super) fn psql(url: &str, sql: &str) -> Result<Vec<String>, String> {
 
 /// Returns a URL that lists the servers at these loopback ports, in this order.
 pub fn multi_host_url(ports: impl IntoIterator<Item = u16>) -> String {
-    let hosts: Vec<_> = ports
-        .into_iter()
-        .map(|port| format!("127.0.0.1:{port}"))
-        .collect();
+    let hosts = super::loopback_addresses(ports);
     format!("postgres://postgres@{}/postgres", hosts.join(","))
 }
 

@@ -11,6 +11,7 @@ use parking_lot::{Mutex, MutexGuard};
 use pawl_fixtures::wait::wait_for;
 use redis::{Connection, FromRedisValue, RedisResult};
 use rustix::process::Signal;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
 use super::{
@@ -136,6 +137,16 @@ impl RedisServer {
     /// The plaintext URL.
     pub fn url(&self) -> String {
         format!("redis://{}", self.address())
+    }
+
+    /// The `spec.backend` of a policy that uses this server.
+    pub fn backend(&self) -> Value {
+        json!({ "redis": { "url": self.url() } })
+    }
+
+    /// The `spec.backend` of a policy that uses the server or proxy at a loopback port.
+    pub fn backend_at(port: u16) -> Value {
+        json!({ "redis": { "url": format!("redis://127.0.0.1:{port}") } })
     }
 
     /// The TLS URL, with the host name `localhost`.

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use pawl_fixtures::wait::wait_until;
 use redis::Value;
+use serde_json::json;
 
 use super::{
-    free_port,
+    free_port, loopback_addresses,
     redis::{RedisOptions, RedisServer},
     replication::ReplicationPair,
 };
@@ -128,6 +129,11 @@ impl RedisClusterSet {
     /// The `host:port` addresses of the initial primaries.
     pub fn addresses(&self) -> Vec<String> {
         self.primaries.iter().map(RedisServer::address).collect()
+    }
+
+    /// The `spec.backend` of a policy that uses the nodes or proxies at these loopback ports.
+    pub fn backend_at(ports: impl IntoIterator<Item = u16>) -> serde_json::Value {
+        json!({ "redis": { "cluster": { "nodes": loopback_addresses(ports) } } })
     }
 
     /// The servers that started as primaries.

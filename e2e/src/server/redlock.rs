@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use pawl_fixtures::wait::wait_for;
+use serde_json::{Value, json};
 
 use super::redis::RedisServer;
 
@@ -29,6 +30,18 @@ impl RedisNodes {
     /// The plaintext URLs of the servers.
     pub fn urls(&self) -> Vec<String> {
         self.0.iter().map(RedisServer::url).collect()
+    }
+
+    /// The `spec.backend` of a policy that uses these servers.
+    pub fn backend_of(nodes: &[RedisServer]) -> Value {
+        Self::backend_at(nodes.iter().map(RedisServer::port))
+    }
+
+    /// The `spec.backend` of a policy that uses the servers or proxies at these loopback ports.
+    pub fn backend_at(ports: impl IntoIterator<Item = u16>) -> Value {
+        let node = |port| json!({ "url": format!("redis://127.0.0.1:{port}") });
+        let nodes: Vec<_> = ports.into_iter().map(node).collect();
+        json!({ "redlock": { "nodes": nodes } })
     }
 
     /// Kills all servers, restarts them without data, and waits until they are eligible to vote

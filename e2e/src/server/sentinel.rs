@@ -9,13 +9,14 @@ use std::{
 
 use pawl_fixtures::wait::wait_until;
 use redis::{FromRedisValue, RedisResult};
+use serde_json::{Value, json};
 use tempfile::TempDir;
 use tokio::time::Instant;
 
 use super::{
     ChildProcess,
     certs::{CertificateAuthority, TlsIdentity},
-    free_port,
+    free_port, loopback_addresses,
     redis::{PROGRAM, RedisOptions, RedisServer},
     replication::{ReplicationPair, wait_until_primary},
 };
@@ -170,8 +171,13 @@ impl SentinelSet {
 
     /// The Sentinels' plaintext addresses, as `host:port`.
     pub fn addresses(&self) -> Vec<String> {
-        let ports = self.ports().into_iter();
-        ports.map(|port| format!("127.0.0.1:{port}")).collect()
+        loopback_addresses(self.ports())
+    }
+
+    /// The `spec.backend` of a policy that uses the Sentinels or proxies at these loopback ports.
+    pub fn backend_at(ports: impl IntoIterator<Item = u16>) -> Value {
+        let sentinel = json!({ "masterName": PRIMARY_NAME, "nodes": loopback_addresses(ports) });
+        json!({ "redis": { "sentinel": sentinel } })
     }
 
     /// The Sentinels' plaintext ports.

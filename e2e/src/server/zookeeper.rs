@@ -12,9 +12,10 @@ use std::{
 use parking_lot::Mutex;
 use pawl_fixtures::wait::wait_for;
 use rustix::process::Signal;
+use serde_json::{Value, json};
 use tempfile::TempDir;
 
-use super::{ChildProcess, ProgramSpec, certs::TlsIdentity, free_port};
+use super::{ChildProcess, ProgramSpec, certs::TlsIdentity, free_port, loopback_addresses};
 
 pub mod ensemble;
 
@@ -144,6 +145,16 @@ impl ZookeeperServer {
     /// The port on 127.0.0.1 that clients connect to.
     pub fn port(&self) -> u16 {
         self.port
+    }
+
+    /// The `spec.backend` of a policy that uses this server.
+    pub fn backend(&self) -> Value {
+        Self::backend_at([self.port])
+    }
+
+    /// The `spec.backend` of a policy that uses the members or proxies at these loopback ports.
+    pub fn backend_at(ports: impl IntoIterator<Item = u16>) -> Value {
+        json!({ "zookeeper": { "servers": loopback_addresses(ports) } })
     }
 
     /// Pauses the server (SIGSTOP).

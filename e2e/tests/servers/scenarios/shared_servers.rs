@@ -3,12 +3,14 @@
 
 use std::{ffi::OsString, sync::OnceLock, time::Duration};
 
+use pawl_backends::postgres::PostgresMode;
 use pawl_e2e::server::{
     bucket::{self, BucketServer},
     etcd::EtcdServer,
     kubernetes::KubernetesServer,
     postgres::{PostgresOptions, PostgresServer},
     redis::{RedisOptions, RedisServer},
+    redlock::RedisNodes,
     zookeeper::ZookeeperServer,
 };
 use serde_json::{Value, json};
@@ -59,52 +61,30 @@ async fn kubeconfig() -> OsString {
 /// Returns the spec of a policy for one of the shared servers. `advisory` and `row` are the two
 /// modes of Postgres.
 pub(super) fn spec(backend: &str) -> Value {
-    let postgres_spec = |mode: &str| {
-        let url = postgres()
-            .url()
-            .replace("postgres://", "postgres://postgres@");
-        json!({ "postgres": { "url": url, "mode": mode } })
-    };
-
     let ttl = match backend {
         "kubernetes" | "bucket" => "5s",
         _ => "2s",
     };
-    let (backend, acquire) = match backend {
-        "redis" => (json!({ "redis": { "url": redis().url() } }), json!({})),
-        "redlock" => {
-            let nodes: Vec<_> = redlock_nodes()
-                .iter()
-                .map(|node| json!({ "url": node.url() }))
-                .collect();
-            // For this ttl the default timeout is 100 ms, which a busy machine can exceed.
-            (
-                json!({ "redlock": { "nodes": nodes, "nodeTimeout": "400ms" } }),
-                json!({ "order": "Any" }),
-            )
-        }
-        "advisory" => (postgres_spec("Advisory"), json!({})),
-        "etcd" => (
-            json!({ "etcd": { "endpoints": [etcd().url()] } }),
-            json!({}),
-        ),
-        "zookeeper" => {
-            let server = format!("127.0.0.1:{}", zookeeper().port());
-            let zookeeper = json!({ "servers": [server] });
-            (json!({ "zookeeper": zookeeper }), json!({}))
-        }
-        "kubernetes" => (json!({ "kubernetes": {} }), json!({})),
-        "bucket" => {
-            let endpoint = format!("http://127.0.0.1:{}", minio().port());
-            let bucket =
-                json!({ "url": bucket::URL, "region": bucket::REGION, "endpoint": endpoint });
-            (json!({ "bucket": bucket }), json!({}))
-        }
-        "row" => (postgres_spec("Row"), json!({})),
+    let backend_spec = match backend {
+        "redis" => redis().backend(),
+        "redlock" => RedisNodes::backend_of(redlock_nodes()),
+        "advisory" => postgres().backend(PostgresMode::Advisory),
+        "row" => postgres().backend(PostgresMode::Row),
+        "etcd" => etcd().backend(),
+        "zookeeper" => zookeeper().backend(),
+        "kubernetes" => json!({ "kubernetes": {} }),
+        "bucket" => minio().backend(),
         _ => panic!("there is no backend {backend}"),
     };
 
-    json!({ "backend": backend, "lease": { "ttl": ttl, "maxTtl": ttl }, "acquire": acquire })
+    let lease = json!({ "ttl": ttl, "maxTtl": ttl });
+    let mut spec = json!({ "backend": backend_spec, "lease": lease, "acquire": {} });
+    if backend == "redlock" {
+        // For this ttl the default timeout is 100 ms, which a busy machine can exceed.
+        spec["backend"]["redlock"]["nodeTimeout"] = "400ms".into();
+        spec["acquire"]["order"] = "Any".into();
+    }
+    spec
 }
 
 /// Returns the variables with which a sidecar reaches one of the shared servers.
