@@ -18,7 +18,7 @@ use crate::owner_death::start_with_unix_socket;
 fn resident_bytes(sidecar: &TestSidecar) -> usize {
     const PAGE_BYTES: usize = 4096;
 
-    let statm = std::fs::read_to_string(format!("/proc/{}/statm", sidecar.process.id())).unwrap();
+    let statm = std::fs::read_to_string(format!("/proc/{}/statm", sidecar.pid())).unwrap();
     let resident_pages: usize = statm.split(' ').nth(1).unwrap().parse().unwrap();
     resident_pages * PAGE_BYTES
 }
@@ -275,7 +275,7 @@ fn connections_beyond_the_file_limit_are_refused_until_there_is_room() {
 
     // Returns the sidecar's CPU time (`utime` plus `stime`), in clock ticks of 10 ms.
     let cpu_ticks = || {
-        let stat = std::fs::read_to_string(format!("/proc/{}/stat", sidecar.process.id())).unwrap();
+        let stat = std::fs::read_to_string(format!("/proc/{}/stat", sidecar.pid())).unwrap();
         let fields: Vec<u64> = stat
             .rsplit(')')
             .next()

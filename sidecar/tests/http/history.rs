@@ -39,7 +39,7 @@ fn expect_line(sidecar: &TestSidecar, parts: &[&str]) -> String {
 /// Drains the sidecar, and returns the rest of its history.
 fn finish(mut sidecar: TestSidecar) -> Vec<String> {
     sidecar.signal(Signal::TERM);
-    sidecar.process.wait().unwrap();
+    sidecar.wait_for_exit();
 
     let mut lines = sidecar.stop_and_read_log();
     lines.retain(|line| line.contains("pawl::history"));

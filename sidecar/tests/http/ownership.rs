@@ -233,6 +233,5 @@ fn acquire_during_a_drain_is_503() {
     );
     assert_eq!(sidecar.call("DELETE", &path, "").status, 204);
 
-    let mut sidecar = sidecar;
-    assert_eq!(sidecar.process.wait().unwrap().code(), Some(0));
+    assert_eq!(sidecar.wait_for_exit().code(), Some(0));
 }

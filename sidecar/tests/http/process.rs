@@ -45,12 +45,12 @@ const MEMORY_POLICY: &str = "apiVersion: pawl.dev/v1alpha1\nkind: LockPolicy\nme
 #[test]
 fn sigterm_causes_a_clean_exit() {
     let dir = policy_dir(&[("p.yaml", MEMORY_POLICY)]);
-    let mut sidecar = TestSidecar::start_command(sidecar_command(dir.path()));
+    let sidecar = TestSidecar::start_command(sidecar_command(dir.path()));
     sidecar.wait_for_log("policy loaded");
     assert_eq!(admin_get(&sidecar, "/livez").0, 200);
 
     sidecar.signal(Signal::TERM);
-    assert_eq!(sidecar.process.wait().unwrap().code(), Some(0));
+    assert_eq!(sidecar.wait_for_exit().code(), Some(0));
     sidecar.wait_for_log("draining locks");
 }
 
@@ -136,7 +136,7 @@ fn sighup_reloads_the_policies_and_user_signals_are_ignored() {
     let elsewhere = policy_dir(&[("p.yaml", MEMORY_POLICY)]);
     let file = elsewhere.path().join("p.yaml");
     std::os::unix::fs::symlink(&file, dir.path().join("p.yaml")).unwrap();
-    let mut sidecar = TestSidecar::start_command(sidecar_command(dir.path()));
+    let sidecar = TestSidecar::start_command(sidecar_command(dir.path()));
     sidecar.wait_for_log("policy loaded");
 
     for signal in [Signal::USR1, Signal::USR2] {
@@ -150,7 +150,7 @@ fn sighup_reloads_the_policies_and_user_signals_are_ignored() {
 
     assert_eq!(admin_get(&sidecar, "/livez").0, 200);
     sidecar.signal(Signal::TERM);
-    assert_eq!(sidecar.process.wait().unwrap().code(), Some(0));
+    assert_eq!(sidecar.wait_for_exit().code(), Some(0));
 }
 
 /// A program that takes a Linux file lease (`F_SETLEASE`). Opening the file then blocks, as it
@@ -206,7 +206,7 @@ fn hanging_file_system_delays_neither_readiness_nor_shutdown() {
     let dir = tempfile::tempdir_in("/dev/shm").unwrap();
     let file = dir.path().join("p.yaml");
     std::fs::write(&file, MEMORY_POLICY).unwrap();
-    let mut sidecar = TestSidecar::start_command(sidecar_command(dir.path()));
+    let sidecar = TestSidecar::start_command(sidecar_command(dir.path()));
     sidecar.wait_for_log("policy loaded");
 
     let build_dir = tempfile::tempdir().unwrap();
@@ -228,7 +228,7 @@ fn hanging_file_system_delays_neither_readiness_nor_shutdown() {
     let clock = pawl_kit::clock::Clock::system();
     let start = clock.now();
     sidecar.signal(Signal::TERM);
-    assert_eq!(sidecar.process.wait().unwrap().code(), Some(0));
+    assert_eq!(sidecar.wait_for_exit().code(), Some(0));
     let elapsed = clock.now().saturating_since(start);
     assert!(elapsed < Duration::from_secs(3), "{elapsed:?}");
 

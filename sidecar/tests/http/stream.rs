@@ -419,7 +419,7 @@ fn the_changes_of_a_lease_can_be_watched() {
 
 #[test]
 fn a_drain_sends_lost() {
-    let mut sidecar = TestSidecar::start();
+    let sidecar = TestSidecar::start();
     let mut connection = open_stream(&sidecar, "/v1/locks/p/k", "");
     assert_eq!(read_event_name(&mut connection), "granted");
 
@@ -428,13 +428,13 @@ fn a_drain_sends_lost() {
     assert_eq!((&*name, &data["reason"]), ("lost", &json!("draining")));
     assert_eq!(read_event_name(&mut connection), "end");
 
-    assert_eq!(sidecar.process.wait().unwrap().code(), Some(0));
+    assert_eq!(sidecar.wait_for_exit().code(), Some(0));
 }
 
 /// The owner may close its watch just as `lost` is sent, and then still relies on its expiry.
 #[test]
 fn a_watched_lease_keeps_its_key_after_lost_until_it_is_released() {
-    let mut sidecar = TestSidecar::start();
+    let sidecar = TestSidecar::start();
     let grant = sidecar.acquire("p/k", "{\"ttl\":\"1m\"}");
     let path = format!("/v1/leases/{}/events", grant["leaseId"].as_str().unwrap());
     let mut connection = sidecar.connect();
@@ -446,9 +446,9 @@ fn a_watched_lease_keeps_its_key_after_lost_until_it_is_released() {
 
     // The sidecar exits as soon as it has freed the key.
     std::thread::sleep(Duration::from_millis(500));
-    assert_eq!(sidecar.process.try_wait().unwrap(), None);
+    assert!(!sidecar.has_exited());
     assert_eq!(release(&sidecar, &grant), 410);
-    assert_eq!(sidecar.process.wait().unwrap().code(), Some(0));
+    assert_eq!(sidecar.wait_for_exit().code(), Some(0));
 }
 
 #[test]

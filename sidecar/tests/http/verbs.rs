@@ -383,8 +383,7 @@ fn unix_socket_serves_the_api_for_any_valid_host() {
 
     let path = sidecar.socket_path();
     sidecar.signal(Signal::TERM);
-    let mut sidecar = sidecar;
-    assert_eq!(sidecar.process.wait().unwrap().code(), Some(0));
+    assert_eq!(sidecar.wait_for_exit().code(), Some(0));
     assert!(!path.exists(), "the socket must be removed on exit");
 }
 

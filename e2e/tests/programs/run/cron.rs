@@ -62,7 +62,7 @@ impl Drop for SkewedReplica {
         for sidecar in children(self.faketime.pid()) {
             let _ = kill_process(sidecar, Signal::KILL);
         }
-        let _ = self.faketime.process.wait();
+        self.faketime.wait_for_exit();
     }
 }
 

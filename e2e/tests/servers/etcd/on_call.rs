@@ -85,7 +85,7 @@ async fn a_restore_into_another_cluster_is_a_pending_pause() {
 async fn a_look_at_a_hold_without_its_heartbeat_writes_nothing() {
     let server = EtcdServer::start();
     let terminal = terminal_of("", &server);
-    let mut sidecar = terminal.start_sidecar("6s");
+    let sidecar = terminal.start_sidecar("6s");
     sidecar.acquire("-/held", r#"{"owner":"ann"}"#);
     pawl_fixtures::wait::wait_for("the hold to refer to a heartbeat")
         .until(async || {
@@ -94,8 +94,7 @@ async fn a_look_at_a_hold_without_its_heartbeat_writes_nothing() {
                 .contains("heartbeat")
         })
         .await;
-    sidecar.process.kill().unwrap();
-    sidecar.process.wait().unwrap();
+    sidecar.kill();
 
     let [key, range_end] =
         ["pawl/heartbeat/", "pawl/heartbeat0"].map(|key| BASE64_STANDARD.encode(key));

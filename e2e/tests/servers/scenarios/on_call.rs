@@ -71,10 +71,10 @@ impl Terminal {
         self.pawl(&format!("run {fields} --once-for monday job true"))
             .assert_exit(0);
 
-        let mut sidecar = self.start_sidecar(ttl);
+        let sidecar = self.start_sidecar(ttl);
         sidecar.acquire("-/held", r#"{"owner":"ann","wait":"10s"}"#);
         sidecar.signal(Signal::KILL);
-        sidecar.process.wait().unwrap();
+        sidecar.wait_for_exit();
     }
 
     /// Asserts that the commands that only read show what [`Self::leave_mark_and_hold`] has left.
