@@ -90,7 +90,7 @@ pub(crate) fn policy_spec(backend: Value) -> Value {
 
 /// Returns a policy spec for the local Redis on `port`.
 pub(crate) fn redis_spec(port: u16) -> Value {
-    policy_spec(json!({ "redis": { "url": format!("redis://127.0.0.1:{port}") } }))
+    policy_spec(RedisServer::backend_at(port))
 }
 
 /// Returns a numeric field of the server's `INFO`.

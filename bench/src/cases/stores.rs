@@ -6,7 +6,7 @@ use pawl_e2e::{
     server::{etcd::EtcdServer, zookeeper::ZookeeperServer},
     sidecar::SidecarProcess,
 };
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::{one_hop_to, policy_spec};
 use crate::{
@@ -72,10 +72,10 @@ pub(super) fn start_zookeeper() -> ZookeeperServer {
 
 /// Returns a policy spec for the etcd on a local port.
 pub(super) fn etcd_spec(port: u16) -> Value {
-    policy_spec(json!({ "etcd": { "endpoints": [format!("http://127.0.0.1:{port}")] } }))
+    policy_spec(EtcdServer::backend_at([port]))
 }
 
 /// Returns a policy spec for the ZooKeeper on a local port.
 pub(super) fn zookeeper_spec(port: u16) -> Value {
-    policy_spec(json!({ "zookeeper": { "servers": [format!("127.0.0.1:{port}")] } }))
+    policy_spec(ZookeeperServer::backend_at([port]))
 }

@@ -25,7 +25,7 @@ async fn only_a_finding_that_needs_action_fires_an_alert() {
 
     // The same finding stops the locks of one idle policy, and is intended by the other.
     let redis = start_redis(&["maxmemory 1gb", "maxmemory-policy allkeys-lru"]);
-    let mut spec = json!({"backend": {"redis": {"url": redis.url()}}});
+    let mut spec = json!({"backend": redis.backend()});
     let stopped = SidecarProcess::start(&spec).await;
     spec["backend"]["redis"]["eviction"] = "Allow".into();
     let intended = SidecarProcess::start(&spec).await;

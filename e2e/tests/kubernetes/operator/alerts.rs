@@ -56,7 +56,7 @@ impl Shop {
 
     async fn use_prefix(&self, prefix: &str) {
         let spec = json!({
-            "backend": {"redis": {"url": self.redis.url()}},
+            "backend": self.redis.backend(),
             "lease": {"ttl": "2s", "maxTtl": self.max_ttl},
             "keys": {"prefix": prefix},
         });

@@ -57,7 +57,7 @@ impl Shop {
     async fn use_server(&self, index: usize) {
         let ttl = format!("{}s", MAX_TTL.as_secs());
         let spec = json!({
-            "backend": {"redis": {"url": self.servers[index].url()}},
+            "backend": self.servers[index].backend(),
             "lease": {"ttl": ttl, "maxTtl": ttl},
         });
         self.harness.apply_policy("shop", POLICY_NAME, &spec).await;

@@ -7,12 +7,12 @@ use pawl_e2e::server::{
 
 pub(super) fn start_redis() -> (RedisServer, String) {
     let server = RedisServer::start(RedisOptions::default());
-    let backend = format!("backend: {{redis: {{url: '{}'}}}}", server.url());
+    let backend = format!("backend: {}", server.backend());
     (server, backend)
 }
 
 pub(super) fn start_etcd() -> (EtcdServer, String) {
     let server = EtcdServer::start();
-    let backend = format!("backend: {{etcd: {{endpoints: ['{}']}}}}", server.url());
+    let backend = format!("backend: {}", server.backend());
     (server, backend)
 }

@@ -4,6 +4,7 @@
 use std::{fs, time::Duration};
 
 use futures::future::join_all;
+use pawl_backends::postgres::PostgresMode;
 use pawl_crds::names;
 use pawl_e2e::{
     harness::wait_for,
@@ -128,8 +129,7 @@ async fn wait_for_condition(sidecar: &SidecarProcess, reason: &str, message: &st
 #[tokio::test]
 async fn a_postgres_crash_is_a_recovery_pause() {
     let server = PostgresServer::start(PostgresOptions::default());
-    let url = server.url().replace("postgres://", "postgres://postgres@");
-    let backend = json!({ "postgres": { "url": url, "mode": "Advisory" } });
+    let backend = server.backend(PostgresMode::Advisory);
     let sidecar = SidecarProcess::start(&spec(&backend)).await;
     let (_, token) = acquire(&sidecar, "another", r#"{"wait":"10s"}"#).await;
     let shown = server.sql("SELECT fencing_token FROM pawl.holds");
@@ -142,8 +142,7 @@ async fn a_postgres_crash_is_a_recovery_pause() {
 #[tokio::test]
 async fn a_replaced_etcd_is_a_recovery_pause() {
     let server = EtcdServer::start();
-    let sidecar =
-        SidecarProcess::start(&spec(&json!({ "etcd": { "endpoints": [server.url()] } }))).await;
+    let sidecar = SidecarProcess::start(&spec(&server.backend())).await;
     acquire(&sidecar, "another", r#"{"wait":"10s"}"#).await;
 
     server.restart_empty();
@@ -153,7 +152,7 @@ async fn a_replaced_etcd_is_a_recovery_pause() {
 #[tokio::test]
 async fn a_redis_crash_is_a_recovery_pause() {
     let server = start_redis(&[]);
-    let sidecar = SidecarProcess::start(&spec(&json!({ "redis": { "url": server.url() } }))).await;
+    let sidecar = SidecarProcess::start(&spec(&server.backend())).await;
     acquire(&sidecar, "another", "").await;
 
     server.kill();
@@ -173,7 +172,7 @@ async fn an_injected_sidecar_does_not_advise_turning_the_pause_off() {
             "namespace": "e2e",
             "labels": { names::labels::MANAGED_BY: names::FIELD_MANAGER },
         },
-        "spec": { "backend": { "redis": { "url": server.url() } }, "lease": { "ttl": "1m" } },
+        "spec": { "backend": server.backend(), "lease": { "ttl": "1m" } },
     });
     let policies = TempDir::new().unwrap();
     fs::write(policies.path().join("policy.json"), policy.to_string()).unwrap();
@@ -198,7 +197,7 @@ async fn restarted_redlock_nodes_are_a_recovery_pause() {
 #[tokio::test]
 async fn a_dead_holder_on_etcd_is_overdue() {
     let server = EtcdServer::start();
-    let spec = spec(&json!({ "etcd": { "endpoints": [server.url()] } }));
+    let spec = spec(&server.backend());
     let (holder, other) = tokio::join!(SidecarProcess::start(&spec), SidecarProcess::start(&spec));
     acquire(&holder, KEY, r#"{"wait":"10s"}"#).await;
 
@@ -215,7 +214,7 @@ async fn a_lock_delay_is_not_a_holder() {
     let server = start_redis(&[]);
     let scenarios = [true, false].map(async |is_killed| {
         let spec = json!({
-            "backend": { "redis": { "url": server.url() } },
+            "backend": server.backend(),
             "keys": { "prefix": format!("killed-{is_killed}") },
             "lease": { "ttl": "2s", "lockDelay": "2s" },
         });

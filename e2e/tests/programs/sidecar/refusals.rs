@@ -7,6 +7,7 @@ use pawl_e2e::{
     server::{
         certs::CertificateAuthority,
         redis::{RedisOptions, RedisServer},
+        redlock::RedisNodes,
     },
     sidecar::SidecarProcess,
     sidecar::requests::{JsonResponse, acquire, call, redis_spec, retry_until_status, start_redis},
@@ -138,12 +139,8 @@ async fn misconfigured_server_problems() -> String {
 /// the quorum until `maxTtl` has passed, which is five minutes here.
 async fn recovering_backend_problem() -> String {
     let nodes = [(); 3].map(|()| RedisServer::start_new());
-    let urls: Vec<_> = nodes
-        .iter()
-        .map(|node| json!({ "url": node.url() }))
-        .collect();
     let sidecar = SidecarProcess::start(&json!({
-        "backend": { "redlock": { "nodes": urls } },
+        "backend": RedisNodes::backend_of(&nodes),
         "lease": { "ttl": "10s", "maxTtl": "5m" },
         "acquire": { "order": "Any" },
     }))

@@ -20,11 +20,8 @@ const WAIT: &str = r#"{"wait":"1m"}"#;
 
 /// Starts a sidecar that reaches the bucket at `port`.
 async fn start_sidecar(port: u16, ttl: &str) -> SidecarProcess {
-    let endpoint = format!("http://127.0.0.1:{port}");
     let spec = json!({
-        "backend": {
-            "bucket": { "url": bucket::URL, "region": bucket::REGION, "endpoint": endpoint }
-        },
+        "backend": BucketServer::backend_at(port),
         "lease": { "ttl": ttl },
         "acquire": { "maxWait": "1m" },
     });

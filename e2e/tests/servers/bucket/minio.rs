@@ -4,7 +4,7 @@ use hyper::{Method, StatusCode};
 use pawl_e2e::{
     harness::wait_for,
     http::HttpConnection,
-    server::bucket::{self, BucketServer, CREDENTIALS_ENV},
+    server::bucket::{BucketServer, CREDENTIALS_ENV},
     sidecar::SidecarProcess,
 };
 use pawl_lock::backend::ErrorCategory;
@@ -13,9 +13,7 @@ use serde_json::{Value, json};
 use super::{assert_refused, config};
 
 fn spec(server: &BucketServer, purpose: &str) -> Value {
-    let endpoint = format!("http://127.0.0.1:{}", server.port());
-    let bucket = json!({"url": bucket::URL, "region": bucket::REGION, "endpoint": endpoint});
-    json!({"purpose": purpose, "backend": {"bucket": bucket}, "lease": {"ttl": "1m"}})
+    json!({"purpose": purpose, "backend": server.backend(), "lease": {"ttl": "1m"}})
 }
 
 async fn start_sidecar(spec: &Value) -> SidecarProcess {

@@ -6,7 +6,7 @@ use pawl_e2e::{
     harness::BackendHandle,
     server::bucket::{self, BucketServer},
 };
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::spawn_backend;
 use crate::scenarios::{
@@ -18,8 +18,7 @@ impl RecordedServer for BucketServer {
     const NAME: &str = "bucket";
 
     fn backend_spec(&self) -> Value {
-        let endpoint = format!("http://127.0.0.1:{}", self.port());
-        json!({"bucket": {"url": bucket::URL, "region": bucket::REGION, "endpoint": endpoint}})
+        self.backend()
     }
 
     fn environment(&self) -> Vec<(&'static str, OsString)> {

@@ -6,7 +6,7 @@ use hyper::{Method, StatusCode};
 use parking_lot::Mutex;
 use pawl_e2e::{
     harness::wait_for,
-    server::bucket::{self, BucketServer, CREDENTIALS_ENV},
+    server::bucket::{BucketServer, CREDENTIALS_ENV},
     sidecar::{SidecarProcess, requests::call},
 };
 use pawl_kit::clock::Clock;
@@ -74,9 +74,7 @@ impl Pod {
             ("AWS_ENDPOINT_URL_STS", stub_url.clone()),
             ("AWS_METADATA_ENDPOINT", stub_url),
         ];
-        let endpoint = format!("http://127.0.0.1:{}", server.port());
-        let bucket = json!({"url": bucket::URL, "region": bucket::REGION, "endpoint": endpoint});
-        let spec = json!({"backend": {"bucket": bucket}});
+        let spec = json!({"backend": server.backend()});
 
         Self {
             sidecar: SidecarProcess::start_with_env(&environment, "pod", &spec).await,

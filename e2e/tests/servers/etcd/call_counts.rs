@@ -175,8 +175,7 @@ mod alone {
         let server = EtcdServer::start();
         let measure = async |replicas| {
             let proxy = TcpProxy::start(server.port()).await;
-            let endpoint = format!("http://127.0.0.1:{}", proxy.port());
-            let spec = json!({"backend": {"etcd": {"endpoints": [endpoint]}}});
+            let spec = json!({"backend": EtcdServer::backend_at([proxy.port()])});
             idle_traffic(&proxy, replicas, async || {
                 SidecarProcess::start(&spec).await
             })

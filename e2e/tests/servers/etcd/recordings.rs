@@ -17,7 +17,7 @@ impl RecordedServer for EtcdServer {
     const NAME: &str = "etcd";
 
     fn backend_spec(&self) -> Value {
-        json!({"etcd": {"endpoints": [self.url()]}})
+        self.backend()
     }
 
     fn open_backend(&self) -> BackendHandle {

@@ -31,7 +31,7 @@ async fn the_key_of_a_killed_sidecar_is_free_for_a_waiter_after_one_ttl() {
     const TTL: Duration = Duration::from_secs(6);
     let server = EtcdServer::start();
     let spec = json!({
-        "backend": {"etcd": {"endpoints": [server.url()]}},
+        "backend": server.backend(),
         "lease": {"ttl": "6s"},
     });
     let (holder, waiter) = tokio::join!(SidecarProcess::start(&spec), SidecarProcess::start(&spec));

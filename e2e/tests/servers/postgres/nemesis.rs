@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use pawl_backends::postgres::PostgresMode;
 use pawl_e2e::server::postgres::{PostgresOptions, PostgresServer};
 use pawl_fixtures::evidence::Evidence;
 use serde_json::json;
@@ -40,8 +41,7 @@ async fn promotion_keeps_its_guarantees() {
 async fn a_crashing_postgres_skips_no_run() {
     let _evidence = Evidence::collect("crashing-postgres");
     let server = PostgresServer::start(PostgresOptions::default());
-    let url = server.url().replace("postgres://", "postgres://postgres@");
-    let spec = json!({ "backend": { "postgres": { "url": url } } });
+    let spec = json!({ "backend": server.backend(PostgresMode::Advisory) });
 
     let crashes = async {
         for _ in 0..3 {

@@ -113,8 +113,7 @@ pub(super) fn start_production_sentinels() -> SentinelSet {
 
 /// Returns the spec of a policy that uses the Sentinels of `set`, with default settings.
 pub(super) fn sentinel_spec(set: &SentinelSet) -> Value {
-    let sentinel = json!({"masterName": PRIMARY_NAME, "nodes": set.addresses()});
-    json!({"backend": {"redis": {"sentinel": sentinel}}})
+    json!({"backend": SentinelSet::backend_at(set.ports())})
 }
 
 /// Returns a source of credentials that never change.

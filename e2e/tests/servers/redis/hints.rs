@@ -125,7 +125,7 @@ mod essential {
     #[tokio::test]
     async fn overhearing_a_handover_does_not_help_to_forge_the_next() {
         let server = start_server(&["user other on >secret ~other:* &* +@all -@dangerous"]);
-        let spec = json!({"backend": {"redis": {"url": server.url()}}});
+        let spec = json!({"backend": server.backend()});
         let holder = SidecarProcess::start(&spec).await;
         let waiter = SidecarProcess::start(&spec).await;
 

@@ -106,7 +106,7 @@ mod essential {
 #[ignore = "waits for three checks that are up to 90 s apart"]
 async fn a_policy_with_two_servers_is_not_ready() {
     let servers = [(); 2].map(|()| start_server(&[]));
-    let spec = |port| json!({"backend": {"redis": {"url": url(port)}}});
+    let spec = |port| json!({"backend": RedisServer::backend_at(port)});
     assert_policy_is_not_ready(servers.each_ref().map(RedisServer::port), spec).await;
 }
 

@@ -44,11 +44,12 @@ const DEFAULT_TTL: Duration = Duration::from_secs(10);
 const RECOVERY_PAUSE: Duration = DEFAULT_TTL;
 
 fn single_spec(server: &RedisServer) -> Value {
-    json!({"backend": {"redis": {"url": server.url()}}})
+    json!({"backend": server.backend()})
 }
 
 fn cluster_spec(set: &RedisClusterSet) -> Value {
-    json!({"backend": {"redis": {"cluster": {"nodes": set.addresses()}}}})
+    let ports = set.primaries().iter().map(RedisServer::port);
+    json!({"backend": RedisClusterSet::backend_at(ports)})
 }
 
 /// Turns off the recovery pause, as for a procedure that loses no write.

@@ -18,7 +18,7 @@ impl RecordedServer for RedisServer {
     const POLICY: (&str, &str) = ("faults", "redis");
 
     fn backend_spec(&self) -> Value {
-        json!({"redis": {"url": self.url()}})
+        self.backend()
     }
 
     fn open_backend(&self) -> BackendHandle {

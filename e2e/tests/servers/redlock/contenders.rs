@@ -20,13 +20,9 @@ const HOLD_TIME: Duration = Duration::from_millis(100);
 /// Starts a sidecar, waits until its nodes count towards the quorum, and returns it with a
 /// connection to it.
 async fn start_contender(number: usize, nodes: &RedisNodes) -> (SidecarProcess, HttpConnection) {
-    let urls: Vec<_> = nodes
-        .iter()
-        .map(|node| json!({"url": node.url()}))
-        .collect();
     let ttl = format!("{}s", TTL.as_secs());
     let spec = json!({
-        "backend": {"redlock": {"nodes": urls}},
+        "backend": RedisNodes::backend_of(nodes),
         "lease": {"ttl": ttl, "maxTtl": ttl},
         "acquire": {"order": "Any"},
     });

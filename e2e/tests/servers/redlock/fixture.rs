@@ -8,7 +8,10 @@ use pawl_backends::{
 };
 use pawl_e2e::{
     harness::{AcquireRequestExt as _, BackendHandle, acquire_request, ttl},
-    server::redis::{RedisOptions, RedisServer},
+    server::{
+        redis::{RedisOptions, RedisServer},
+        redlock::RedisNodes,
+    },
 };
 use pawl_kit::clock::Clock;
 use pawl_lock::{Namespace, PolicyName, backend::AcquireRequest, lease::QueueOrder};
@@ -60,8 +63,7 @@ pub(super) fn start_old_nodes() -> [RedisServer; 3] {
 
 /// Returns the spec of a policy with default settings.
 pub(super) fn default_spec(nodes: &[RedisServer]) -> Value {
-    let nodes: Vec<_> = nodes.iter().map(|it| json!({"url": it.url()})).collect();
-    json!({"backend": {"redlock": {"nodes": nodes}}, "acquire": {"order": "Any"}})
+    json!({"backend": RedisNodes::backend_of(nodes), "acquire": {"order": "Any"}})
 }
 
 /// Builds an exclusive try-lock for `key/a`. Its order is `Any`, because Redlock has no queue.

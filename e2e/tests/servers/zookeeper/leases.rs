@@ -30,9 +30,7 @@ async fn hold_with_stream(sidecar: &SidecarProcess) -> (EventStream, u64) {
 async fn a_paused_sidecar_loses_its_lease_and_reports_it() {
     let spec = json!({
         "purpose": "Correctness",
-        "backend": {"zookeeper": {
-            "servers": [format!("127.0.0.1:{}", shared_server().port())],
-        }},
+        "backend": shared_server().backend(),
         "lease": {"ttl": "6s"},
     });
     let (holder_sidecar, other) = tokio::join!(
@@ -66,9 +64,7 @@ mod alone {
         let server = ZookeeperServer::start(TICK);
         let spec = json!({
             "purpose": "Correctness",
-            "backend": {"zookeeper": {
-                "servers": [format!("127.0.0.1:{}", server.port())],
-            }},
+            "backend": server.backend(),
             "lease": {"ttl": "6s", "retain": "0s"},
         });
         let sidecar = SidecarProcess::start(&spec).await;

@@ -2,7 +2,7 @@
 
 use pawl_backends::zookeeper::ZookeeperConfig;
 use pawl_e2e::{harness::BackendHandle, server::zookeeper::ZookeeperServer};
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::fixture::{TICK, config, spawn_backend};
 use crate::scenarios::{
@@ -19,7 +19,7 @@ impl RecordedServer for ZookeeperServer {
     const NAME: &str = "zookeeper";
 
     fn backend_spec(&self) -> Value {
-        json!({"zookeeper": {"servers": [format!("127.0.0.1:{}", self.port())]}})
+        self.backend()
     }
 
     fn open_backend(&self) -> BackendHandle {

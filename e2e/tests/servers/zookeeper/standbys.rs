@@ -17,8 +17,7 @@ mod alone {
     async fn idle_standbys_cause_little_traffic() {
         let server = ZookeeperServer::start(TICK);
         let proxy = TcpProxy::start(server.port()).await;
-        let address = format!("127.0.0.1:{}", proxy.port());
-        let spec = json!({"backend": {"zookeeper": {"servers": [address]}}});
+        let spec = json!({"backend": ZookeeperServer::backend_at([proxy.port()])});
 
         let traffic = idle_traffic(&proxy, 50, async || SidecarProcess::start(&spec).await).await;
         assert!(traffic <= 400, "{traffic} kB/s");

@@ -104,9 +104,8 @@ async fn callers_get_429_before_the_kernel_kills_the_sidecar() {
 
     let etcd = EtcdServer::start();
     let proxy = TcpProxy::start(etcd.port()).await;
-    let endpoint = format!("http://127.0.0.1:{}", proxy.port());
     let spec = json!({
-        "backend": { "etcd": { "endpoints": [endpoint] } },
+        "backend": EtcdServer::backend_at([proxy.port()]),
         "lease": { "ttl": "60s" },
         "acquire": { "maxWait": "10m" },
         "keys": { "maxHeld": 100_000, "maxWaiters": 100_000 },

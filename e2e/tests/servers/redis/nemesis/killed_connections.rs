@@ -25,7 +25,7 @@ async fn a_lease_survives_killed_connections() {
     let _evidence = Evidence::collect("killed-connections");
     let server = RedisServer::start(RedisOptions::default());
     let spec = json!({
-        "backend": {"redis": {"url": server.url()}},
+        "backend": server.backend(),
         "lease": {"ttl": format!("{}s", TTL.as_secs())},
     });
     let (holder, other) = tokio::join!(

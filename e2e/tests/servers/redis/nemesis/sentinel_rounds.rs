@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use pawl_e2e::{
-    history::count_events, nemesis::steady::SteadyWorkload, server::sentinel::PRIMARY_NAME,
+    history::count_events, nemesis::steady::SteadyWorkload, server::sentinel::SentinelSet,
     sidecar::SidecarProcess,
 };
 use serde_json::json;
@@ -19,10 +19,8 @@ pub(super) async fn start_sidecar(
     index: usize,
     ports: impl IntoIterator<Item = u16>,
 ) -> SidecarProcess {
-    let address = |port| format!("127.0.0.1:{port}");
-    let nodes: Vec<_> = ports.into_iter().map(address).collect();
     let spec = json!({
-        "backend": {"redis": {"sentinel": {"masterName": PRIMARY_NAME, "nodes": nodes}}},
+        "backend": SentinelSet::backend_at(ports),
         "lease": {"ttl": format!("{}ms", TTL.as_millis())},
     });
     SidecarProcess::start_with_identity(&format!("pod-{index}"), &spec).await
