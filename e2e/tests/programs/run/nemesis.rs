@@ -9,6 +9,7 @@ use std::{thread, time::Duration};
 
 use pawl_fixtures::{
     cli::{CliFixture, TestProcess, find_helper, parse_pid, process_state},
+    evidence::Evidence,
     sidecar::TEST_TIMEOUT,
     wait::wait_for,
 };
@@ -97,6 +98,8 @@ impl Fault {
 /// Injects `rounds` faults, each against the current holder of a key that wrappers on two sidecars
 /// compete for.
 fn inject_faults(backend: &str, key: usize, rounds: usize) {
+    // This thread's sidecars are not in the evidence of the test, which has the server.
+    let _evidence = Evidence::collect(&format!("run-key-{key}"));
     let fixtures = [CliFixture::new(backend), CliFixture::new(backend)];
     let mut sidecars = fixtures
         .each_ref()
@@ -199,6 +202,7 @@ fn assert_no_overlaps(backend: &str, keys: usize, rounds: usize) {
 
 #[test]
 fn two_commands_never_run_at_once() {
+    let _evidence = Evidence::collect("run-redis");
     let (_redis, backend) = start_redis();
     let keys = 5;
     let rounds = 8;
@@ -208,6 +212,7 @@ fn two_commands_never_run_at_once() {
 #[test]
 #[ignore = "injects a thousand faults"]
 fn two_commands_never_run_at_once_in_a_thousand_faults_on_a_safe_backend() {
+    let _evidence = Evidence::collect("run-etcd");
     let (_etcd, backend) = start_etcd();
     let keys = 10;
     let rounds = 100;
