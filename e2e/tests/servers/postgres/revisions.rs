@@ -25,8 +25,8 @@ use crate::scenarios::marks::policy_dir;
 
 const EARLIER: i32 = SCHEMA_REVISION - 1;
 const LATER: i32 = SCHEMA_REVISION + 1;
-/// The revision of the previous release, which is the oldest that may use the schema.
-const PREVIOUS_RELEASE: i32 = 6;
+/// The oldest revision that may use the schema.
+const OLDEST_ADMITTED: i32 = 6;
 
 /// Returns the SQL of an imitated version with these two numbers.
 fn sql_of_revision(revision: i32, min_revision: i32) -> String {
@@ -295,9 +295,9 @@ mod essential {
 
             let old_call = format!("SELECT pawl.check_revision({released}, 'served')");
             match server.try_sql(&old_call) {
-                Ok(_) => assert!(released >= PREVIOUS_RELEASE, "{released} is still served"),
+                Ok(_) => assert!(released >= OLDEST_ADMITTED, "{released} is still served"),
                 Err(error) => assert!(
-                    released < PREVIOUS_RELEASE && error.contains("supports revisions"),
+                    released < OLDEST_ADMITTED && error.contains("supports revisions"),
                     "{error}"
                 ),
             }
