@@ -5,6 +5,7 @@ use std::time::Duration;
 use pawl_e2e::server::{
     proxy::TcpProxy,
     redis::{RedisOptions, RedisServer},
+    redlock::RedisNodes,
 };
 use pawl_fixtures::evidence::Evidence;
 use serde_json::json;
@@ -29,20 +30,13 @@ async fn a_split_vote_on_distant_redlock_nodes_skips_no_run() {
         distant.push(TcpProxy::start_with_delays(node.port(), delay, delay).await);
     }
 
-    let spec = |near| {
-        let urls = nodes.iter().zip(&distant).enumerate();
-        let urls = urls.map(|(index, (node, proxy))| {
-            let port = if index == near {
-                node.port()
-            } else {
-                proxy.port()
-            };
-            json!({ "url": format!("redis://127.0.0.1:{port}") })
-        });
-        json!({
-            "backend": { "redlock": { "nodes": urls.collect::<Vec<_>>(), "nodeTimeout": "500ms" } },
-            "acquire": { "order": "Any" },
-        })
+    let spec = |near: usize| {
+        let mut ports: Vec<_> = distant.iter().map(TcpProxy::port).collect();
+        ports[near] = nodes[near].port();
+
+        let mut backend = RedisNodes::backend_at(ports);
+        backend["redlock"]["nodeTimeout"] = "500ms".into();
+        json!({ "backend": backend, "acquire": { "order": "Any" } })
     };
     let specs = (0..nodes.len()).map(spec).collect();
     check_job(specs, 5, sleep(Duration::from_secs(30))).await;

@@ -5,11 +5,11 @@ use std::sync::Arc;
 use pawl_backends::redlock::{RedlockBackend, RedlockConfig};
 use pawl_e2e::{
     harness::{BackendHandle, LONG_TTL, TIMEOUT, ttl},
-    server::redis::RedisServer,
+    server::{redis::RedisServer, redlock::RedisNodes},
 };
 use pawl_kit::clock::Clock;
 use pawl_lock::lease::QueueOrder;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use crate::scenarios::recordings::{RawValues, RecordedServer};
 
@@ -25,8 +25,9 @@ impl RecordedServer for Nodes {
     const ORDER: QueueOrder = QueueOrder::Any;
 
     fn backend_spec(&self) -> Value {
-        let nodes = self.servers.each_ref().map(|it| json!({"url": it.url()}));
-        json!({"redlock": {"nodes": nodes, "nodeTimeout": "5s"}})
+        let mut backend = RedisNodes::backend_of(&self.servers);
+        backend["redlock"]["nodeTimeout"] = "5s".into();
+        backend
     }
 
     fn open_backend(&self) -> BackendHandle {
