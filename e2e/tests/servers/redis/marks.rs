@@ -74,7 +74,8 @@ async fn reading_a_full_mark_costs_the_server_little_more() {
     }
 
     println!("microseconds for one run, a tenth of a mark and a full one: {micros:?}");
-    assert!(micros[2] <= micros[0] * 8, "{micros:?}");
+    // A full mark takes about three times as long as one run. The rest allows for a busy machine.
+    assert!(micros.iter().all(|it| *it <= micros[0] * 5), "{micros:?}");
 }
 
 #[tokio::test]

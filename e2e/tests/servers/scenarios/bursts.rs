@@ -37,11 +37,14 @@ pub(crate) async fn jitter_causes_no_refusal(backend: &str) {
     assert_no_refusal(&start(backend, NEARBY / 2, Some(jitter)).await).await;
 }
 
-/// A round trip takes 5 to 200 ms. That is beyond the limit of Postgres, where a call also waits
-/// for the batch before it.
+/// A round trip takes 5 to 200 ms. For large bursts, that is beyond the limit of Postgres, where a
+/// call also waits for the batch before it.
 pub(crate) async fn large_jitter_refuses_a_minority(backend: &str) {
     let jitter = Impairment::Jitter(Duration::from_micros(97_500));
-    let refused = count_refusals(&start(backend, NEARBY / 2, Some(jitter)).await).await;
+    let holder = start(backend, NEARBY / 2, Some(jitter)).await;
+    assert_eq!(count_refusals(&holder, BURST_SIZE / 10).await, 0);
+
+    let refused = count_refusals(&holder, BURST_SIZE).await;
     assert!(refused < BURST_SIZE * BURSTS as usize / 2, "{refused}");
 }
 
@@ -51,7 +54,7 @@ pub(crate) async fn distance_causes_no_refusal(backend: &str) {
 
 /// On Postgres, a call also waits for the batch before it, which doubles its latency.
 pub(crate) async fn distance_causes_few_refusals(backend: &str) {
-    let refused = count_refusals(&start(backend, DELAY, None).await).await;
+    let refused = count_refusals(&start(backend, DELAY, None).await, BURST_SIZE).await;
     assert!(refused < BURST_SIZE, "{refused}");
 }
 
@@ -80,12 +83,12 @@ async fn start(backend: &str, round_trip: Duration, impairment: Option<Impairmen
 }
 
 async fn assert_no_refusal(holder: &Holder) {
-    assert_eq!(count_refusals(holder).await, 0);
+    assert_eq!(count_refusals(holder, BURST_SIZE).await, 0);
 }
 
 /// Runs the cycles, and asserts that they cost no lease.
-async fn count_refusals(holder: &Holder) -> usize {
-    let bursts = (0..BURSTS).flat_map(|burst| [BURST_INTERVAL * burst; BURST_SIZE]);
+async fn count_refusals(holder: &Holder, burst_size: usize) -> usize {
+    let bursts = (0..BURSTS).flat_map(|burst| vec![BURST_INTERVAL * burst; burst_size]);
     let steady = (0..).map(|cycle| STEADY_INTERVAL * cycle);
     let steady = steady.take_while(|start| *start < BURST_INTERVAL * BURSTS);
 
