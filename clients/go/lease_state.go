@@ -1,6 +1,7 @@
 package pawl
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"sync"
@@ -101,6 +102,8 @@ func (s *leaseState) sendRelease() error {
 func (s *leaseState) sendMark() error {
 	giveUpAt := time.Now().Add(min(markTimeout, s.untilDeadline()))
 
+	// The last attempt may only have run out of time.
+	var firstErr error
 	for {
 		err := s.stream.release(releaseMark, giveUpAt)
 		if !errors.Is(err, ErrUnavailable) {
@@ -114,8 +117,9 @@ func (s *leaseState) sendMark() error {
 			return &Error{Kind: ErrLost, Reason: end.reason, Detail: end.detail}
 		}
 
+		firstErr = cmp.Or(firstErr, err)
 		if time.Until(giveUpAt) <= markRetryDelay {
-			return err
+			return firstErr
 		}
 		time.Sleep(markRetryDelay)
 	}

@@ -179,6 +179,16 @@ def an_unconfirmed_mark_is_an_error_by_the_deadline(scene):
     require_between(watch.elapsed(), 0, 4.5, "the time until the error")
 
 
+@scenario(seconds=3)
+def the_timeout_of_a_last_retry_does_not_hide_why_the_mark_failed(scene: Scene) -> None:
+    sidecar, _, run = finished_scripted_run(scene, ttl=3)
+
+    sidecar.expect("DELETE").refuse(503, "backend_full")
+    sidecar.expect("DELETE")
+    message = run.error("Unavailable")["message"]
+    require("scripted backend_full" in message, f"the message lacks the cause: {message}")
+
+
 @scenario()
 def a_refused_mark_is_a_loss(scene):
     sidecar, _, run = finished_scripted_run(scene)

@@ -135,6 +135,8 @@ impl Shared {
         let clock = self.transport.clock();
         let give_up_at = self.give_up_time(ReleaseKind::Mark);
 
+        // The last attempt may only have run out of time.
+        let mut first_error = None;
         loop {
             let request = self
                 .transport
@@ -149,8 +151,9 @@ impl Shared {
                 return Err(lost.into());
             }
             if clock.until(give_up_at) <= MARK_RETRY_DELAY {
-                return Err(error);
+                return Err(first_error.unwrap_or(error));
             }
+            first_error.get_or_insert(error);
             clock.sleep(MARK_RETRY_DELAY).await;
         }
     }
