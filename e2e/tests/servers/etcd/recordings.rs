@@ -64,9 +64,14 @@ async fn a_full_mark_fits_beside_a_full_queue() {
     assert_full_mark_fits_beside_full_queue(&EtcdServer::start()).await;
 }
 
-#[tokio::test]
-async fn the_largest_records_are_listed_and_swept() {
-    assert_largest_records_are_listed_and_swept(&EtcdServer::start(), 130).await;
+mod alone {
+    use super::*;
+
+    /// On a busy machine, a page takes so long that the connection counts as silent.
+    #[tokio::test]
+    async fn the_largest_records_are_listed_and_swept() {
+        assert_largest_records_are_listed_and_swept(&EtcdServer::start(), 130).await;
+    }
 }
 
 mod essential {

@@ -105,14 +105,18 @@ async fn count_renewals_during_breaks(server: &PostgresServer, count: usize) -> 
     renewals
 }
 
-/// Only the first request waits for a renewal. A ttl has three of them.
-#[tokio::test]
-async fn the_readers_of_a_key_are_broken_within_a_ttl() {
-    let server = PostgresServer::start(PostgresOptions::default());
-    let renewals =
-        join_all([2, 20].map(|count| count_renewals_during_breaks(&server, count))).await;
+mod alone {
+    use super::*;
 
-    assert!(renewals.iter().all(|count| *count < 3), "{renewals:?}");
+    /// Only the first request waits for a renewal. A ttl has three of them.
+    #[tokio::test]
+    async fn the_readers_of_a_key_are_broken_within_a_ttl() {
+        let server = PostgresServer::start(PostgresOptions::default());
+        let renewals =
+            join_all([2, 20].map(|count| count_renewals_during_breaks(&server, count))).await;
+
+        assert!(renewals.iter().all(|count| *count < 3), "{renewals:?}");
+    }
 }
 
 /// The key is released after a sidecar has queued, but before it has learned of that and listens.
