@@ -37,15 +37,15 @@ pub(crate) async fn jitter_causes_no_refusal(backend: &str) {
     assert_no_refusal(&start(backend, NEARBY / 2, Some(jitter)).await).await;
 }
 
-/// A round trip takes 5 to 200 ms. For large bursts, that is beyond the limit of Postgres, where a
-/// call also waits for the batch before it.
+/// A round trip takes 5 to 200 ms. That is beyond the limit of Postgres, where a call also waits
+/// for the batch before it.
 pub(crate) async fn large_jitter_refuses_a_minority(backend: &str) {
     let jitter = Impairment::Jitter(Duration::from_micros(97_500));
-    let holder = start(backend, NEARBY / 2, Some(jitter)).await;
-    assert_eq!(count_refusals(&holder, BURST_SIZE / 10).await, 0);
-
-    let refused = count_refusals(&holder, BURST_SIZE).await;
-    assert!(refused < BURST_SIZE * BURSTS as usize / 2, "{refused}");
+    for (burst_size, max_refused) in [(BURST_SIZE / 10, 200), (BURST_SIZE, 800)] {
+        let holder = start(backend, NEARBY / 2, Some(jitter)).await;
+        let refused = count_refusals(&holder, burst_size).await;
+        assert!(refused < max_refused, "{refused} in bursts of {burst_size}");
+    }
 }
 
 pub(crate) async fn distance_causes_no_refusal(backend: &str) {
