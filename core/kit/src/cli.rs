@@ -22,6 +22,9 @@ use crate::{
     telemetry::{LogFilter, LogFormat},
 };
 
+/// What an error shows instead of a URL that may have a password.
+const HIDDEN_URL: &str = "<URL>";
+
 /// The logging flags.
 #[derive(Args, Clone, Debug)]
 pub struct LogArgs {
@@ -97,8 +100,18 @@ pub fn parse<A: Parser>(args: impl IntoIterator<Item = OsString>) -> Result<A, U
 /// Rewords the error of a value parser. The message of clap omits the variable, and always quotes
 /// the value, which may contain a password.
 fn invalid_setting(command: &Command, error: &clap::Error) -> Option<ConfigError> {
-    if error.kind() != ErrorKind::ValueValidation {
-        return None;
+    let mut message = match (error.kind(), error.get(ContextKind::ValidValue)) {
+        (ErrorKind::ValueValidation, _) => error.source()?.to_string(),
+        (ErrorKind::InvalidValue, Some(ContextValue::Strings(valid))) if !valid.is_empty() => {
+            format!("use {}", valid.join(" or "))
+        }
+        _ => return None,
+    };
+    // An image with a digest has an `@` too, but no scheme.
+    if let Some(url) = quoted_url(error, ContextKind::InvalidValue)
+        && url.contains("://")
+    {
+        message = message.replace(&url, HIDDEN_URL);
     }
 
     let usage = error.get(ContextKind::InvalidArg)?.to_string();
@@ -106,7 +119,7 @@ fn invalid_setting(command: &Command, error: &clap::Error) -> Option<ConfigError
         .get_arguments()
         .find(|arg| arg.to_string() == usage)?;
     let setting = format!("--{} ({})", arg.get_long()?, arg.get_env()?.display());
-    Some(ConfigError::with_message(setting, error.source()?))
+    Some(ConfigError::with_message(setting, message))
 }
 
 /// Returns the parser of paths. One that ends in an invisible character would silently name another
@@ -120,15 +133,19 @@ pub fn path_parser() -> impl TypedValueParser<Value = PathBuf> {
 
 /// Keeps clap from quoting an unexpected URL, which may have a password.
 fn hide_url(mut error: clap::Error) -> clap::Error {
-    let argument = error.get(ContextKind::InvalidArg).map(ToString::to_string);
-    if argument.is_some_and(|argument| argument.contains(['@', '?'])) {
-        error.insert(
-            ContextKind::InvalidArg,
-            ContextValue::String("<URL>".into()),
-        );
-        error.remove(ContextKind::Suggested);
+    for kind in [ContextKind::InvalidArg, ContextKind::InvalidValue] {
+        if quoted_url(&error, kind).is_some() {
+            error.insert(kind, ContextValue::String(HIDDEN_URL.into()));
+            error.remove(ContextKind::Suggested);
+        }
     }
     error
+}
+
+/// Returns the argument or value that `error` quotes, if it may be a URL with a password.
+fn quoted_url(error: &clap::Error, kind: ContextKind) -> Option<String> {
+    let text = error.get(kind)?.to_string();
+    text.contains(['@', '?']).then_some(text)
 }
 
 /// Stops `command` and its subcommands from reading environment variables that are set but empty.
@@ -166,6 +183,10 @@ mod tests {
     struct Flags {
         #[arg(long, env = "PAWL_LISTEN", value_parser = parse_address)]
         listen: Option<SocketAddr>,
+        #[arg(long, env = "PAWL_DEV")]
+        dev: bool,
+        #[arg(long, env = "PAWL_SWITCH")]
+        switch: Option<bool>,
         #[command(flatten)]
         log: LogArgs,
     }
@@ -183,6 +204,32 @@ mod tests {
              127.0.0.1:4600 or [::1]:4600"
         );
         assert_eq!(error.report("pawl-test"), ExitCode::from(64));
+    }
+
+    #[test]
+    fn an_invalid_boolean_names_its_variable() {
+        assert_eq!(
+            error_for("--switch=maybe").to_string(),
+            "--switch (PAWL_SWITCH): use true or false"
+        );
+    }
+
+    #[test]
+    fn a_url_in_the_wrong_flag_is_not_quoted() {
+        for flag in ["--listen=", "--log-level=", "--dev=", "--switch=", ""] {
+            for url in ["redis://:hunter2@cache", "postgres://db?password=hunter2"] {
+                let message = error_for(&format!("{flag}{url}")).to_string();
+                assert!(!message.contains("hunter2"), "{message}");
+            }
+        }
+    }
+
+    #[test]
+    fn a_value_that_cannot_have_a_password_is_quoted() {
+        for value in ["pawl@sha256:12", "http://localhost"] {
+            let message = error_for(&format!("--listen={value}")).to_string();
+            assert!(message.contains(value), "{message}");
+        }
     }
 
     #[test]
