@@ -79,15 +79,12 @@ async fn a_restart_in_another_mode_leaves_a_gap_and_the_loss_with_its_mode(store
     );
     assert_eq!(page.texts(".tile.good .label").await, ["Pawl: money lost"]);
 
-    // The bar of the loss ends within the first band.
-    let right = "e.getBBox().x + e.getBBox().width";
-    let bars = page.map("rect.lost", right).await;
-    let band = page
-        .map("foreignObject:has(.unlocked)", right)
-        .await
-        .remove(0);
-    assert_eq!(bars.len(), 1);
-    assert!(bars[0].as_f64().unwrap() < band.as_f64().unwrap() + 0.1);
+    // The bar of the loss ends within the first band. A redraw moves both, so read them at once.
+    let overhang = "[e, document.querySelector('foreignObject:has(.unlocked)')]\
+        .map(it => it.getBBox().x + it.getBBox().width).reduce((bar, band) => bar - band)";
+    let overhangs = page.map("rect.lost", overhang).await;
+    assert_eq!(overhangs.len(), 1);
+    assert!(overhangs[0].as_f64().unwrap() < 0.1, "{overhangs:?}");
 
     // The loss leaves the actual balance above the expected one, and y grows downwards.
     let last_y = "[...e.points].at(-1).y";
